@@ -3,7 +3,7 @@
 set -eu
 
 if [ ! -e /tmp/shoal.deb ]; then
-    echo "no package: run 'cargo xtask dist' in the checkout, then 'vagrant provision'" >&2
+    echo "no package: build one with 'vagrant up --provision client', then run 'vagrant provision'" >&2
     exit 1
 fi
 export DEBIAN_FRONTEND=noninteractive

@@ -72,6 +72,14 @@ groups:
         annotations:
           summary: "Tasks of service {{ $labels.service }} keep failing"
           description: "See `shoal service logs {{ $labels.service }}`."
+      - alert: ShoalScheduledJobStuck
+        expr: >-
+          max by (job, service) (shoal_service_run_overdue + shoal_service_pending_tasks) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled job {{ $labels.service }} is stuck"
+          description: "It waits for a node, or blocks its next run. `shoal doctor {{ $labels.service }}` shows why."
       - alert: ShoalUpdateFailed
         expr: >-
           max by (job, service) (shoal_service_update_state{state=~"paused|rollback_paused"})

@@ -105,6 +105,20 @@ impl Cluster {
         self.service(name, flags, &[self.lab.image_of_tools(), "sleep", "1d"])
     }
 
+    /// Runs a Bash script as a user of a host, in the lab's directory. It has the functions of
+    /// `cluster/assertions.sh`.
+    ///
+    /// # Panics
+    /// One of its commands fails.
+    pub fn script(&self, host: &str, variables: &[(&str, &str)], script: &str) {
+        let mut bash = self.lab.command(host, "bash");
+        bash.current_dir(self.lab.dir()).envs(variables.iter().copied());
+        bash.args(["-euxc", &[include_str!("cluster/assertions.sh"), script].concat()]);
+        self.must(
+            self.lab.output(host, &mut bash).and_then(|it| crate::lab::checked("the script", &it)),
+        );
+    }
+
     fn service(&self, name: &str, flags: &[&str], task: &[&str]) -> Vec<Task> {
         let create = ["service", "create", "--quiet", "--name", name, "--update-monitor", "0s"];
         self.shoal(&[&create[..], flags, task].concat());

@@ -25,6 +25,11 @@ pub fn base() -> PathBuf {
     crate::root().join("target/debian/base")
 }
 
+/// Where it puts a root of this release, without systemd or a kernel.
+pub fn minimal(release: &str) -> PathBuf {
+    crate::root().join("target/debian").join(release)
+}
+
 /// Where it puts the package.
 pub fn packages() -> PathBuf {
     crate::root().join("target/debian/packages")

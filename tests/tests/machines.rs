@@ -14,7 +14,7 @@ use shoal_tests::{debian, needs_root};
 const HOSTS: [&str; 3] = ["n1", "n2", "n3"];
 /// What each of them says of its NIC.
 const WITHOUT_XDP: [&str; 3] =
-    ["eth1: its driver has none", "eth1: the driver igb may", "eth1: virtio gives up"];
+    ["eth1: its driver has no native XDP", "eth1: the driver igb may", "eth1: virtio disables"];
 /// The tour's service.
 const SERVICE: &str = "shoal service create --name web --replicas 3 -p 8080:80 rootfs:/ \
      /usr/bin/shoal responder --port 80";
@@ -150,7 +150,10 @@ fn an_igb_gets_xdp_at_boot_and_keeps_its_link_through_an_upgrade_and_a_trace() {
     watch_links(machines, "n1").unwrap();
     says("xdp", "native");
     let boot = run("journalctl -b -u shoal-xdp -o cat");
-    assert!(boot.contains("XDP is attached interface=eth1") && boot.contains("is gone"), "{boot}");
+    assert!(
+        boot.contains("XDP is attached interface=eth1") && boot.contains("no longer exists"),
+        "{boot}"
+    );
     let driver = || run("ip link show eth1 | grep -o 'prog/xdp id [0-9]*'");
     let root = driver();
     run(&SERVICE.replace("--replicas 3", ""));
@@ -479,7 +482,7 @@ fn a_pulled_cable_serves_again(machines: &Machines, host: &str) -> Result<()> {
 fn trace_once(machines: &Machines, host: &str) -> Result<()> {
     let told = |what: &str| {
         wait_for(what, EMULATED_TIMEOUT, || {
-            let log = "journalctl --unit shoal --output cat | grep 'programs tell' | tail -n 1";
+            let log = "journalctl --unit shoal --output cat | grep 'packet tracing' | tail -n 1";
             let last = machines.run(host, log)?;
             ensure!(last.contains(what), "{host}: {last}");
             Ok(())
@@ -493,9 +496,9 @@ fn trace_once(machines: &Machines, host: &str) -> Result<()> {
     })?;
     let header = machines.run(host, "head -n 1 /run/trace.out")?;
     ensure!(header.starts_with("TIME"), "{host}: {header}");
-    told("programs tell what they do")?;
+    told("packet tracing started")?;
     machines.run(host, "kill $(cat /run/trace)")?;
-    told("programs tell nothing any more")
+    told("packet tracing stopped")
 }
 
 /// Through the start of a daemon, a cluster, a restart and a trace.

@@ -4,6 +4,7 @@
 //! makes sure that the machine has what it needs (`setup.rs`), which costs nothing when it has.
 #![allow(clippy::missing_errors_doc, reason = "a chore's errors are printed, never handled")]
 
+mod arch;
 mod audit;
 pub mod build;
 mod ci;
@@ -61,8 +62,12 @@ enum Chore {
         #[arg(long)]
         release: bool,
     },
-    /// Make what people install, in `target/dist`: an archive, and a Debian package.
-    Dist,
+    /// Build the Debian and RPM packages and the archives, in `target/dist`.
+    Dist {
+        /// Architectures to build for.
+        #[arg(long, value_enum, value_delimiter = ',', default_values_t = arch::Arch::ALL)]
+        arch: Vec<arch::Arch>,
+    },
     /// Hosts on one switch, each with its daemon, and a client.
     Lab(lab::Args),
     /// Virtual machines on one switch, with kernels and NICs of their own.
@@ -152,7 +157,7 @@ fn run(chore: Chore) -> Result<ExitCode> {
         Chore::BuildProtos => protos::build(&shell::root())?,
         Chore::Docs => docs::write()?,
         Chore::Build { release } => drop(build::shoal(release)?),
-        Chore::Dist => dist::make()?,
+        Chore::Dist { arch } => dist::make(&arch)?,
         Chore::Lab(args) => return lab::run(args),
         Chore::Vm(args) => return vm::run(args),
         Chore::Demo(args) => return demo::run(args),

@@ -10,6 +10,7 @@ mod bypass;
 mod connections;
 mod destinations;
 mod encryption;
+mod external;
 mod flow_sets;
 mod flows;
 mod frontends;
@@ -23,14 +24,14 @@ mod stages;
 mod wire;
 
 pub use self::{
-    bypass::*, connections::*, destinations::*, encryption::*, flow_sets::*, flows::*,
+    bypass::*, connections::*, destinations::*, encryption::*, external::*, flow_sets::*, flows::*,
     frontends::*, limits::*, names::*, own_node::*, rings::*, search::*, sizes::*, stages::*,
     wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 48;
+pub const ABI_VERSION: u32 = 50;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -60,6 +61,8 @@ const _: () = {
     assert!(size_of::<SnatKey>() == 24);
     assert!(size_of::<SnatEntry>() == 32);
     assert!(size_of::<SnatFlow>() == 32);
+    assert!(size_of::<Forwarder>() == 72);
+    assert!(size_of::<Binding>() == 80);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
     assert!(size_of::<Config>() == 88);

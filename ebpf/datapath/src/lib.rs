@@ -15,6 +15,7 @@
 //! | [`nat`] | DNAT and SNAT |
 //! | [`bypass`] | plain TCP between nodes, for bulk flows |
 //! | [`tunnel`] | VXLAN between nodes |
+//! | [`external`] | full NAT to servers outside the cluster |
 //! | [`respond`] | packets that the node writes itself |
 //! | [`hooks`] | attached programs: start reading at `hooks/fast_path.rs` |
 //! | [`stages`] | tail-called programs, for all other packets |
@@ -25,12 +26,14 @@
 //! No state and no clock but the tables', no randomness, no loop of more than a few steps. The time
 //! to live stays as it is on the whole way: the mesh stands in for the ingress node's own delivery,
 //! where no hop is counted, and nothing can circle, because a packet out of a tunnel is put into
-//! one again only in a search, which visits each node once, or along a daisy chain.
+//! one again only in a search, which visits each node once, or along a daisy chain. Only a
+//! forwarder counts as a hop.
 #![no_std]
 
 pub mod abi;
 pub mod bypass;
 pub mod conntrack;
+pub mod external;
 pub mod handover;
 pub mod hash;
 pub mod hooks;

@@ -63,34 +63,34 @@ macro_rules! reasons {
 reasons! {
     /// XDP passed it: not for a frontend of this node.
     XdpForeign = 0, "xdp_foreign", Passed;
-    /// XDP sent it on to the node of its backend.
+    /// XDP forwarded it to the node of its backend.
     XdpForwarded = 1, "xdp_forwarded", Sent;
-    /// XDP left it to TC: its backend runs here.
+    /// XDP passed it to TC: its backend runs here.
     XdpLocal = 2, "xdp_local", Passed;
-    /// XDP left it to TC: a header is wrong or longer than the packet.
+    /// XDP passed it to TC: a header is malformed or truncated.
     XdpMalformed = 3, "xdp_malformed", Passed;
-    /// XDP left it to TC: a fragment.
+    /// XDP passed it to TC: a fragment.
     XdpFragment = 4, "xdp_fragment", Passed;
-    /// XDP left it to TC: IP options.
+    /// XDP passed it to TC: IP options.
     XdpOptions = 5, "xdp_options", Passed;
-    /// XDP left it to TC: the service has no backend.
+    /// XDP passed it to TC: the service has no backend.
     XdpNoBackend = 6, "xdp_no_backend", Passed;
-    /// XDP left it to TC: no next hop is known, it lies behind another interface, or it is a
+    /// XDP passed it to TC: no next hop is known, it lies behind another interface, or it is a
     /// datagram without a checksum for an IPv6 node.
     XdpNoNextHop = 7, "xdp_no_next_hop", Passed;
-    /// XDP left it to TC: too big for the path with the outer headers.
+    /// XDP passed it to TC: too big for the path with the outer headers.
     XdpTooBig = 8, "xdp_too_big", Passed;
-    /// XDP left it to TC: the frame was not addressed to the uplink's MAC.
+    /// XDP passed it to TC: the frame was not addressed to the uplink's MAC.
     XdpOtherHost = 9, "xdp_other_host", Passed;
-    /// XDP left it to TC: no room before the packet.
+    /// XDP passed it to TC: not enough headroom.
     XdpNoRoom = 10, "xdp_no_room", Passed;
 
     // Of TC at the loopback, what is for frontends counts here, too.
     /// TC at the uplink passed it: not for a frontend of this node.
     TcForeign = 11, "tc_foreign", Passed;
-    /// TC at the uplink sent it on to the node of its backend.
+    /// TC at the uplink forwarded it to the node of its backend.
     TcForwarded = 12, "tc_forwarded", Sent;
-    /// TC at the uplink gave it to a local task.
+    /// TC at the uplink delivered it to a local task.
     TcDelivered = 13, "tc_delivered", Sent;
     /// TC passed it to the stack: an ICMP error, or the host's own packet, for a service with no
     /// backend. Clients' packets count as `tc_reset` or `tc_no_task`.
@@ -99,40 +99,40 @@ reasons! {
     TcOptions = 15, "tc_options", Passed;
     /// TC at the uplink dropped it: malformed, for a published port.
     TcMalformed = 16, "tc_malformed", Dropped;
-    /// TC at the uplink dropped it: a fragment for a published port without whole headers.
+    /// TC at the uplink dropped it: a fragment for a published port with truncated headers.
     TcFragment = 17, "tc_fragment", Dropped;
-    /// TC at the uplink dropped it: the backend is on no node that is known.
+    /// TC at the uplink dropped it: the backend's node is unknown.
     TcNoNode = 18, "tc_no_node", Dropped;
-    /// TC at the uplink dropped it: the backend's task is not here (yet, or any more).
+    /// TC at the uplink dropped it: the backend's task is not on this node.
     TcNoEndpoint = 19, "tc_no_endpoint", Dropped;
-    /// TC at the uplink dropped it: the kernel refused a change to it, or the nodes' VPN is down.
+    /// TC at the uplink dropped it: a BPF helper failed, or the nodes' VPN is down.
     TcRefused = 20, "tc_refused", Dropped;
 
-    /// TC behind the tunnel gave it to a local task.
+    /// TC after decapsulation delivered it to a local task.
     MeshDelivered = 21, "mesh_delivered", Sent;
-    /// TC behind the tunnel sent a reply out to its client.
+    /// TC after decapsulation sent a reply out to its client.
     MeshReturned = 22, "mesh_returned", Sent;
-    /// TC behind the tunnel dropped it: it did not come out of a tunnel.
+    /// TC after decapsulation dropped it: it has no tunnel metadata.
     MeshNoTunnel = 23, "mesh_no_tunnel", Dropped;
-    /// TC behind the tunnel dropped it: the outer source is no node of the cluster.
+    /// TC after decapsulation dropped it: the outer source is not a cluster node.
     MeshStranger = 24, "mesh_stranger", Dropped;
-    /// TC behind the tunnel dropped it: a network that is not known.
+    /// TC after decapsulation dropped it: unknown VNI.
     MeshUnknownVni = 25, "mesh_unknown_vni", Dropped;
-    /// TC behind the tunnel dropped it: no task has the inner destination MAC.
+    /// TC after decapsulation dropped it: no task has the inner destination MAC.
     MeshNoEndpoint = 26, "mesh_no_endpoint", Dropped;
-    /// TC behind the tunnel dropped it: the port is not published.
+    /// TC after decapsulation dropped it: the port is not published.
     MeshNotPublished = 27, "mesh_not_published", Dropped;
-    /// TC behind the tunnel dropped it: malformed, tagged, or nothing that the mesh carries.
+    /// TC after decapsulation dropped it: malformed, tagged, or an unsupported protocol.
     MeshMalformed = 28, "mesh_malformed", Dropped;
-    /// TC behind the tunnel dropped it: a reply whose source is not this node's address.
+    /// TC after decapsulation dropped it: a reply whose source is not this node's address.
     MeshForeignSource = 29, "mesh_foreign_source", Dropped;
-    /// TC behind the tunnel dropped it: the kernel refused a change to the packet.
+    /// TC after decapsulation dropped it: a BPF helper failed.
     MeshRefused = 30, "mesh_refused", Dropped;
 
     /// TC at a task sent its reply back through the ingress node.
     TaskTunneled = 31, "task_tunneled", Sent;
-    /// TC at a task sent its reply straight out: this node is the ingress node, or may answer for
-    /// it.
+    /// TC at a task sent its reply directly to the client: this node is the ingress node, or uses
+    /// DSR.
     TaskReplied = 32, "task_replied", Sent;
     /// TC at a task dropped it: ARP or NDP. Harmless: a task's gateway is a permanent neighbour.
     TaskArp = 33, "task_arp", Dropped;
@@ -141,59 +141,59 @@ reasons! {
     /// TC at a task dropped it: the source address, MAC or interface is not the task's, or it is
     /// tagged for a VLAN.
     TaskSpoofed = 35, "task_spoofed", Dropped;
-    /// TC at a task dropped it: malformed, or nothing that the mesh carries.
+    /// TC at a task dropped it: malformed, or an unsupported protocol.
     TaskMalformed = 36, "task_malformed", Dropped;
-    /// TC at a task dropped it: it answers no flow.
+    /// TC at a task dropped it: it matches no tracked flow.
     TaskNoFlow = 37, "task_no_flow", Dropped;
     /// TC at a task dropped it: the ingress node is not known any more.
     TaskNoNode = 38, "task_no_node", Dropped;
-    /// TC at a task dropped it: the kernel refused a change to it, or the nodes' VPN is down.
+    /// TC at a task dropped it: a BPF helper failed, or the nodes' VPN is down.
     TaskRefused = 39, "task_refused", Dropped;
 
     /// A program passed it: the node's configuration is not written yet.
     NoConfig = 40, "no_config", Passed;
-    /// A program dropped it: no room for its flow, or another CPU has just taken its port.
+    /// A program dropped it: the flow table is full, or another CPU has just taken its port.
     FlowLost = 41, "flow_lost", Dropped;
-    /// On top: a flow was seen for the first time.
+    /// Also counted: a flow was seen for the first time.
     FlowNew = 42, "flow_new", Extra;
-    /// On top: a flow came through another ingress node than before, or took the port of an ended
-    /// or idle one to another frontend.
+    /// Also counted: a flow came through another ingress node than before, or took the port of an
+    /// ended or idle one to another frontend.
     FlowMoved = 43, "flow_moved", Extra;
-    /// On top: a flow was seen for the first time and got another client port, because its client
-    /// uses its own for another frontend of the task, too.
+    /// Also counted: a flow was seen for the first time and got another client port, because its
+    /// client uses its own for another frontend of the task, too.
     FlowAlternate = 44, "flow_alternate", Extra;
-    /// A program dropped it: a new flow for which all such other ports are taken as well.
+    /// A program dropped it: a new flow for which all alternate client ports are taken as well.
     FlowClash = 45, "flow_clash", Dropped;
-    /// A program dropped it: a datagram from the underlay's VXLAN port, whose answer would arrive
+    /// A program dropped it: a datagram from the underlay's VXLAN port, whose response would arrive
     /// in another node's tunnel.
     FlowReflected = 46, "flow_reflected", Dropped;
-    /// On top: after a search, a task took it that has its flow.
+    /// Also counted: a search delivered it to the task that has its flow.
     FlowSecond = 47, "flow_second", Extra;
-    /// A program dropped it: everyone who could know its flow has left; or it is an ICMP error or a
-    /// later fragment of a flow that nobody knows.
+    /// A program dropped it: no remaining task can have its flow; or it is an ICMP error or a later
+    /// fragment of an unknown flow.
     FlowUnknown = 48, "flow_unknown", Dropped;
     /// TC at the uplink sent it to another node, in search of the task that has its flow.
     TcSecond = 49, "tc_second", Sent;
-    /// TC behind the tunnel sent it to another node, in search of the task that has its flow.
+    /// TC after decapsulation sent it to another node, in search of the task that has its flow.
     MeshSecond = 50, "mesh_second", Sent;
-    /// TC behind the tunnel dropped it: the port is published by another service than its task's.
+    /// TC after decapsulation dropped it: the port is published by another service than its task's.
     MeshOtherService = 51, "mesh_other_service", Dropped;
 
-    /// TC at a task gave it to another task of this node, on their overlay network.
+    /// TC at a task delivered it to another task of this node, on their overlay network.
     TaskDelivered = 52, "task_delivered", Sent;
     /// TC at a task sent it to the node of another task, on their overlay network.
     TaskForwarded = 53, "task_forwarded", Sent;
     /// TC at a task answered it: an echo request to a service's address.
     TaskEchoed = 54, "task_echoed", Sent;
-    /// TC at a task gave it back to that task, which is the service that it asked.
+    /// TC at a task hairpinned it: the task is the backend of its own request.
     TaskReturned = 55, "task_returned", Sent;
-    /// TC at a task rejected it: nobody has the address on the task's network.
+    /// TC at a task rejected it: no endpoint has the address on the task's network.
     TaskNoPeer = 56, "task_no_peer", Rejected;
-    /// TC at a task rejected it: the service that it asked has no task.
+    /// TC at a task rejected it: the destination service has no task.
     TaskNoBackend = 57, "task_no_backend", Rejected;
-    /// TC at a task dropped it: the task that it is for is not here (yet, or any more).
+    /// TC at a task dropped it: the destination task is not on this node.
     TaskNoEndpoint = 58, "task_no_endpoint", Dropped;
-    /// TC behind the tunnel dropped it: nobody has the address on that overlay network.
+    /// TC after decapsulation dropped it: no endpoint has the address on that overlay network.
     MeshNoPeer = 59, "mesh_no_peer", Dropped;
 
     /// TC at a task sent it to external networks.
@@ -202,39 +202,39 @@ reasons! {
     TaskNoPort = 61, "task_no_port", Rejected;
     /// TC at a task dropped it: it addresses the host's loopback or the mesh's own tunnel.
     TaskForbidden = 62, "task_forbidden", Dropped;
-    /// TC at the uplink gave it to a task: an answer from an external host.
+    /// TC at the uplink delivered it to a task: a response from an external host.
     TcAnswered = 63, "tc_answered", Sent;
     /// TC at a task sent it to the node that the task runs on.
     TaskHome = 64, "task_home", Sent;
-    /// TC at the loopback passed it: the host's own affair.
+    /// TC at the loopback passed it: not for a published port.
     HostForeign = 65, "host_foreign", Passed;
-    /// TC at the loopback passed it: an answer from a task to a client on this host.
+    /// TC at the loopback passed it: a response from a task to a client on this host.
     HostAnswered = 66, "host_answered", Passed;
-    /// TC at the loopback dropped it: it came as an answer from a task, and no published port
-    /// answers so.
+    /// TC at the loopback dropped it: it came as a response from a task, and matches no published
+    /// port.
     HostUnasked = 67, "host_unasked", Dropped;
     /// XDP dropped it: the service does not allow this client.
     XdpNotAllowed = 68, "xdp_not_allowed", Dropped;
     /// TC at the uplink dropped it: the service does not allow this client.
     TcNotAllowed = 69, "tc_not_allowed", Dropped;
-    /// TC took it out of the tunnel itself; what is counted as mesh says what became of it.
+    /// TC decapsulated it on the fast path; the mesh counters have its verdict.
     TcUnwrapped = 70, "tc_unwrapped", Sent;
-    /// XDP took a reply out of the tunnel and sent it to its client.
+    /// XDP decapsulated a reply and sent it to its client.
     XdpReturned = 71, "xdp_returned", Sent;
-    /// XDP dropped it: the kernel refused a change to the packet.
+    /// XDP dropped it: a BPF helper failed.
     XdpRefused = 72, "xdp_refused", Dropped;
     /// A program dropped it: the node's configuration is not written yet.
     NotReady = 73, "not_ready", Dropped;
-    /// TC behind the tunnel dropped it: it has a node's address, but came by another interface or
-    /// from another MAC than lead to that node, and `data_path_allow` does not allow that.
+    /// TC after decapsulation dropped it: it has a node's address, but arrived on an unexpected
+    /// interface or from an unexpected MAC, and `data_path_allow` does not allow that.
     MeshWrongWay = 74, "mesh_wrong_way", Dropped;
 
-    /// XDP left it to TC: a new connection or a datagram for a service with no reachable task.
+    /// XDP passed it to TC: a new connection or a datagram for a service with no reachable task.
     XdpUnreachable = 75, "xdp_unreachable", Passed;
     /// TC passed it: the host's own SYN or datagram for a service with no reachable task; the stack
     /// refuses.
     TcUnreachable = 76, "tc_unreachable", Passed;
-    /// XDP left it to TC: it is for the health endpoint.
+    /// XDP passed it to TC: it is for the health endpoint.
     XdpHealth = 77, "xdp_health", Passed;
     /// TC responded to a segment for the health endpoint.
     TcHealthAnswered = 78, "tc_health_answered", Sent;
@@ -255,14 +255,14 @@ reasons! {
     /// reachable task.
     TcReset = 85, "tc_reset", Rejected;
     /// TC at a task rejected it: the host has no route or no source address for its destination, or
-    /// the route leads by an interface that is no uplink.
+    /// the route uses an interface that is not an uplink.
     TaskNoRoute = 86, "task_no_route", Rejected;
     /// TC at a task rejected it: larger than the MTU of the uplink that leads to its destination.
     TaskTooBig = 87, "task_too_big", Rejected;
     /// TC at the uplink rejected it: too big for the tunnel between nodes with IPv6 addresses, or
     /// for WireGuard.
     TcTooBig = 88, "tc_too_big", Rejected;
-    /// TC at a task rejected it: the task that had the address has ended, and no other stands in.
+    /// TC at a task rejected it: the task that had the address has ended, and no other replaces it.
     TaskPeerEnded = 89, "task_peer_ended", Rejected;
 
     /// XDP dropped it: the client is on the service's or the cluster's deny list.
@@ -277,14 +277,14 @@ reasons! {
     XdpClientRateLimited = 94, "xdp_client_rate_limited", Dropped;
     /// TC at the uplink dropped it: a SYN or a datagram above its client's rate limit.
     TcClientRateLimited = 95, "tc_client_rate_limited", Dropped;
-    /// XDP left it to TC, which counts it against the service's rate limits.
+    /// XDP passed it to TC, which counts it against the service's rate limits.
     XdpMetered = 96, "xdp_metered", Passed;
     /// TC at the uplink rejected it: for a floating IP, and for no published port.
     TcNotPublished = 97, "tc_not_published", Rejected;
 
-    /// XDP left it to TC: it must be encrypted.
+    /// XDP passed it to TC: it must be encrypted.
     XdpEncrypted = 98, "xdp_encrypted", Passed;
-    /// TC behind the tunnel dropped it: it came in the clear, and its network or the cluster is
+    /// TC after decapsulation dropped it: it came in the clear, and its network or the cluster is
     /// encrypted.
     MeshNotEncrypted = 99, "mesh_not_encrypted", Dropped;
     /// A program sent it to another node through WireGuard.
@@ -293,11 +293,11 @@ reasons! {
     WireguardMissing = 101, "wireguard_missing", Dropped;
     /// A program dropped it: the kernel refused to add or remove the headers inside WireGuard.
     WireguardRefused = 102, "wireguard_refused", Dropped;
-    /// TC at WireGuard decapsulated it; what is counted as mesh says what became of it.
+    /// TC at WireGuard decapsulated it; the mesh counters have its verdict.
     WireguardReceived = 103, "wireguard_received", Sent;
-    /// TC at WireGuard dropped it: nothing that a node sends.
+    /// TC at WireGuard dropped it: malformed.
     WireguardMalformed = 104, "wireguard_malformed", Dropped;
-    /// TC at WireGuard dropped it: its sender is no node of the cluster.
+    /// TC at WireGuard dropped it: its sender is not a cluster node.
     WireguardStranger = 105, "wireguard_stranger", Dropped;
     /// TC at WireGuard responded to another node's probe.
     WireguardAnswered = 106, "wireguard_answered", Sent;
@@ -310,9 +310,9 @@ reasons! {
     /// for one with no backend. SYNs count as `tc_reset`.
     TcNoTask = 109, "tc_no_task", Rejected;
 
-    /// On top: the ingress node began to search the service's nodes for its flow.
+    /// Also counted: the ingress node began to search the service's nodes for its flow.
     SearchStarted = 110, "search_started", Extra;
-    /// On top: a search found the task that has its flow or keeps its client.
+    /// Also counted: a search found the task that has its flow or keeps its client.
     SearchFound = 111, "search_found", Extra;
     /// The ingress node dropped it: a segment of an unknown connection, above the rate limit of
     /// searches.
@@ -321,18 +321,18 @@ reasons! {
     /// respond may have it.
     SearchIncomplete = 113, "search_incomplete", Dropped;
 
-    /// On top: it bypassed the tunnel, as a tagged TCP segment.
+    /// Also counted: it bypassed the tunnel, as a tagged TCP segment.
     BypassSent = 114, "bypass_sent", Extra;
     /// TC at the uplink restored the headers of a tagged segment; the mesh counters have its
     /// verdict.
     BypassReceived = 115, "bypass_received", Sent;
-    /// TC behind the tunnel read its offer of a tag; the mesh counters have its verdict.
+    /// TC after decapsulation read its offer of a tag; the mesh counters have its verdict.
     BypassOffered = 116, "bypass_offered", Sent;
     /// TC at the uplink bounced it to the sending node: its tag is unknown.
     BypassBounced = 117, "bypass_bounced", Sent;
     /// TC at the uplink sent a bounced segment again, in VXLAN.
     BypassResent = 118, "bypass_resent", Sent;
-    /// On top: a retransmission after a timeout, so its flow fell back to VXLAN.
+    /// Also counted: a retransmission after a timeout, so its flow fell back to VXLAN.
     BypassStalled = 119, "bypass_stalled", Extra;
     /// TC at the uplink dropped it: a segment with an unknown tag that cannot be bounced.
     BypassUnknown = 120, "bypass_unknown", Dropped;
@@ -350,6 +350,27 @@ reasons! {
     FloatingCeded = 126, "floating_ceded", Consumed;
     /// TC forwarded a segment of the path test of `shoal join` or `shoal network doctor`.
     PathTest = 127, "path_test", Sent;
+
+    /// A forwarder sent it to its external backend.
+    ExternalSent = 128, "external_sent", Sent;
+    /// Also counted: a response of an external backend; the task counters have its verdict.
+    ExternalReceived = 129, "external_received", Extra;
+    /// A forwarder rejected it: no SNAT port towards the external backend is free.
+    ExternalNoPort = 130, "external_no_port", Rejected;
+    /// A forwarder rejected it: no uplink has a route and an address for the external backend.
+    ExternalNoRoute = 131, "external_no_route", Rejected;
+    /// A forwarder rejected it: it exceeds the MTU towards the external backend.
+    ExternalTooBig = 132, "external_too_big", Rejected;
+    /// A forwarder rejected it: its destination port is that of the cluster's tunnel.
+    ExternalForbidden = 133, "external_forbidden", Rejected;
+    /// A forwarder dropped it: it is neither TCP nor UDP, or a reset, fragment or ICMP error of an
+    /// unknown flow.
+    ExternalNoFlow = 134, "external_no_flow", Dropped;
+    /// A forwarder dropped it: its TTL expired. The external backend may lead back to the cluster.
+    ExternalExpired = 135, "external_expired", Dropped;
+    /// A forwarder dropped it: fragments, ICMP errors and datagrams without a checksum are not
+    /// translated between IPv4 and IPv6.
+    ExternalOtherFamily = 136, "external_other_family", Dropped;
 }
 
 impl Reason {

@@ -100,7 +100,14 @@ pub trait Skb: Packet {
     /// lead nowhere.
     fn egress_route<F: Family>(&self, from: u32) -> u32;
 
-    /// The same for the tunnel's packets to a node.
+    /// The same for a packet to this address, of either family.
+    fn route_to(&self, destination: &Address, from: u32) -> u32;
+
+    /// Resizes the IP header to that of another family; false when the kernel refuses. The caller
+    /// writes it.
+    fn change_family(&mut self, ethertype: u16) -> bool;
+
+    /// As [`Self::reply_route`], for the tunnel's packets to a node.
     fn tunnel_route(&self, node: &Address, config: &Config) -> u32;
 
     /// The frame's first twelve bytes, if the routes lead it to a known neighbour on `interface`.

@@ -2,16 +2,16 @@
 
 use crate::{
     abi::{Flow, FlowKey, Message},
+    external::ExternalTables,
     lb::search_budget::BudgetTables,
     lb::unanswered::UnansweredTables,
-    nat::NatTables,
     respond::RespondTables,
 };
 
 /// The tables of all directories, for hooks and stages. No method blocks or fails half-way.
-pub trait Tables: NatTables + RespondTables + SearchTables {}
+pub trait Tables: ExternalTables + RespondTables + SearchTables {}
 
-impl<T: NatTables + RespondTables + SearchTables> Tables for T {}
+impl<T: ExternalTables + RespondTables + SearchTables> Tables for T {}
 
 /// What only the stages of a [search](crate::stages::search) use.
 pub trait SearchTables: BudgetTables + UnansweredTables {

@@ -102,7 +102,7 @@ pub struct Event {
     /// When the packet came, in nanoseconds since the host's start, without the time that it slept.
     pub at_ns: u64,
     /// The [`Reason`]s that were counted, a bit each by number.
-    pub reasons: [u64; 2],
+    pub reasons: [u64; 4],
     /// Bytes of the packet as it came, from its Ethernet header on.
     pub length: u32,
     /// Index of the interface that it came in by.
@@ -133,17 +133,17 @@ impl Event {
         let word = |at| u32::from_ne_bytes(take(bytes, at));
         Self {
             at_ns: long(0),
-            reasons: [long(8), long(16)],
-            length: word(24),
-            interface: word(28),
-            to: word(32),
-            draw: word(36),
-            came: Leg { vni: word(40), remote: word(44) },
-            left: Leg { vni: word(48), remote: word(52) },
-            hook: word(56),
-            verdict: word(60),
-            before: take(bytes, 64),
-            after: take(bytes, 64 + BEFORE),
+            reasons: [long(8), long(16), long(24), long(32)],
+            length: word(40),
+            interface: word(44),
+            to: word(48),
+            draw: word(52),
+            came: Leg { vni: word(56), remote: word(60) },
+            left: Leg { vni: word(64), remote: word(68) },
+            hook: word(72),
+            verdict: word(76),
+            before: take(bytes, 80),
+            after: take(bytes, 80 + BEFORE),
         }
     }
 
@@ -165,7 +165,7 @@ impl Event {
     pub fn reasons(&self) -> impl Iterator<Item = Reason> {
         let counted = |reason: &Reason| {
             let index = reason.index();
-            self.reasons[(index >> 6) as usize & 1] >> (index & 63) & 1 == 1
+            self.reasons[(index >> 6) as usize & 3] >> (index & 63) & 1 == 1
         };
         let on_top = |reason: &Reason| reason.is_on_top();
         let all = || Reason::ALL.iter().copied().filter(counted);
@@ -370,6 +370,6 @@ const fn halves(address: Address) -> [u64; 2] {
 }
 
 const _: () = {
-    assert!(size_of::<Event>() == 64 + BEFORE + AFTER);
+    assert!(size_of::<Event>() == 80 + BEFORE + AFTER);
     assert!(size_of::<Filter>() == 48);
 };

@@ -2,10 +2,10 @@
 #![allow(unsafe_code, reason = "aya's marker for plain bytes is an unsafe trait")]
 
 use crate::abi::{
-    AddressLink, Backend, BoundKey, CachedEndpoint, Client, Config, Connections, Counter, Endpoint,
-    EndpointKey, Flow, FlowKey, FlowLogState, FlowRecord, FlowSet, FlowShape, FragmentKey,
-    Frontend, Limit, Node, Peer, PeerKey, Published, Ring, Slot, SnatEntry, SnatFlow, SnatKey,
-    TaskKey, Uplink,
+    AddressLink, Backend, Binding, BoundKey, CachedEndpoint, Client, Config, Connections, Counter,
+    Endpoint, EndpointKey, Flow, FlowKey, FlowLogState, FlowRecord, FlowSet, FlowShape, Forwarder,
+    FragmentKey, Frontend, Limit, Node, Peer, PeerKey, Published, Ring, Slot, SnatEntry, SnatFlow,
+    SnatKey, TaskKey, Uplink,
 };
 use crate::trace::Filter;
 
@@ -25,6 +25,7 @@ unsafe impl<const SIZE: usize> aya::Pod for Ring<SIZE> {}
 plain_bytes!(
     AddressLink,
     Backend,
+    Binding,
     BoundKey,
     CachedEndpoint,
     Client,
@@ -40,6 +41,7 @@ plain_bytes!(
     FlowRecord,
     FlowSet,
     FlowShape,
+    Forwarder,
     FragmentKey,
     Frontend,
     Limit,

@@ -1,6 +1,6 @@
 //! Verdicts: what a program does with a packet.
 
-use crate::abi::Stage;
+use crate::abi::{FORWARDER, Stage};
 
 /// What a hook does with a packet.
 ///
@@ -33,7 +33,7 @@ pub enum Action {
     Drop,
     /// Send it back out of the interface it came from.
     Transmit,
-    /// It came out of a tunnel: let [`mesh_tc`](crate::hooks::mesh_tc) decide.
+    /// It came out of a tunnel: let `mesh_tc` decide.
     Inside,
     /// Let a [`Stage`] decide.
     Stage,
@@ -86,6 +86,12 @@ impl Verdict {
     #[inline(always)]
     pub const fn peer(interface: u32) -> Self {
         Self::of(Action::Peer, interface)
+    }
+
+    /// Delivers a request to the task of an [`Endpoint::ifindex`](crate::abi::Endpoint).
+    #[inline(always)]
+    pub const fn task(interface: u32) -> Self {
+        if interface == FORWARDER { Self::stage(Stage::ToServer) } else { Self::peer(interface) }
     }
 
     /// See [`Action::Neighbour`].

@@ -1,5 +1,6 @@
 //! What the flow table evicts, and what it keeps while several threads write.
 
+use std::cell::Cell;
 use std::sync::Barrier;
 use std::thread;
 
@@ -7,9 +8,10 @@ use shoal_datapath::Side;
 use shoal_datapath::abi::{Flow, FlowKey, FlowShape, UNCONFIRMED, WAYS};
 use shoal_datapath::conntrack::state::{Events, Segment};
 use shoal_datapath::conntrack::table::{
-    Access, Change, Lookup, Place, SharedSet, Tick, Written, keep_overflow,
+    Access, Change, Lookup, Place, Set, SharedSet, Tick, Way, Written, keep_overflow,
 };
 use shoal_datapath::wire::protocol::{FIN, RST};
+use shoal_datapath::word::Word;
 
 const TCP: u32 = 6;
 const UDP: u32 = 17;
@@ -252,6 +254,49 @@ fn of_two_connections_with_one_key_exactly_one_is_stored() {
         assert_eq!(table.get(key(TCP, round)), Some(through(winner)));
     }
     assert_eq!(table.sets.iter().flat_map(SharedSet::flows).count(), 30_000);
+}
+
+/// A set that calls a function before each access to a header.
+struct Interleaved<'a, F>(&'a SharedSet, F);
+
+impl<F: Fn()> Set for Interleaved<'_, F> {
+    type Word = <SharedSet as Set>::Word;
+
+    fn header_word(&self, way: Way) -> &impl Word<u32> {
+        self.1();
+        self.0.header_word(way)
+    }
+
+    fn entry(&self, way: Way) -> (&[Self::Word; 3], &[Self::Word; 5]) {
+        self.0.entry(way)
+    }
+
+    fn overflow_until(&self) -> &impl Word<u32> {
+        self.0.overflow_until()
+    }
+
+    fn after(way: Way, loaded: u64) -> Way {
+        SharedSet::after(way, loaded)
+    }
+}
+
+#[test]
+fn a_set_with_room_does_not_overflow_whenever_another_cpu_stores_the_same_key() {
+    for (number, moment) in (100..120).flat_map(|it| (0..60).map(move |moment| (it, moment))) {
+        let table = Table::new(1);
+        assert!((0..8).all(|other| table.put(key(TCP, other), 0, 0)));
+        let (key, accesses) = (key(TCP, number), Cell::new(0));
+        let Access { set, place, now, .. } = table.at(&key, 0);
+        let set = &Interleaved(set, || {
+            if accesses.replace(accesses.get() + 1) == moment {
+                table.store(&key, &through(2), 0);
+            }
+        });
+        let written =
+            Access { set, key: &key, place, now }.store(&through(1), &mut Flow::default());
+        assert_ne!(written, Written::Overflow, "key {number}, access {moment}");
+        assert_eq!(table.sets[0].flows().count(), 9, "key {number}, access {moment}");
+    }
 }
 
 #[test]

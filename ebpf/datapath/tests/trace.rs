@@ -1,5 +1,7 @@
 //! The trace filter.
 
+use std::mem::offset_of;
+
 use proptest::prelude::*;
 use shoal_datapath::Action;
 use shoal_datapath::trace::{Event, Filter, draw};
@@ -10,10 +12,12 @@ use shoal_datapath::wire::ip::mapped;
 fn event(came: [(u8, u16); 2], left: [(u8, u16); 2], verdict: u32, draw: u32) -> Event {
     let mut bytes = [0; size_of::<Event>()];
     let mut put = |at: usize, word: &[u8]| bytes[at..at + word.len()].copy_from_slice(word);
-    put(24, &60_u32.to_ne_bytes());
-    put(36, &draw.to_ne_bytes());
-    put(60, &verdict.to_ne_bytes());
-    for (at, [source, destination]) in [(64, came), (192, left)] {
+    put(offset_of!(Event, length), &60_u32.to_ne_bytes());
+    put(offset_of!(Event, draw), &draw.to_ne_bytes());
+    put(offset_of!(Event, verdict), &verdict.to_ne_bytes());
+    for (at, [source, destination]) in
+        [(offset_of!(Event, before), came), (offset_of!(Event, after), left)]
+    {
         put(at + 12, &[0x08, 0x00, 0x45]);
         put(at + 23, &[6]);
         put(at + 26, &[10, 0, 0, source.0]);

@@ -7,6 +7,7 @@
 mod bypass;
 mod clients;
 mod connections;
+mod external;
 mod flow_storage;
 mod flows;
 mod global_functions;

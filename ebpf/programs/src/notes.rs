@@ -28,7 +28,7 @@ fn add_reason(index: u32) {
     if let Some(run) = TRACE_RUN.get_ptr_mut(0) {
         // SAFETY: this CPU's value, which nobody else writes to meanwhile; the mask keeps the
         // index.
-        unsafe { (*run).reasons[(index >> 6 & 1) as usize] |= 1 << (index & 63) };
+        unsafe { (*run).reasons[(index >> 6 & 3) as usize] |= 1 << (index & 63) };
     }
 }
 

@@ -2,21 +2,22 @@
 
 use aya_ebpf::{
     EbpfContext,
+    bindings::BPF_FIB_LKUP_RET_FWD_DISABLED,
     btf_maps::{Array, HashMap},
     helpers::bpf_fib_lookup,
     macros::btf_map,
     programs::TcContext,
 };
 use shoal_datapath::{
-    RouteQuery,
-    abi::{ADDRESSES_MAX, Address, AddressLink, Config, OTHER_ROUTES_ENTRIES},
+    NO_ROUTE, RouteQuery,
+    abi::{ADDRESSES_MAX, Address, AddressLink, Config, OTHER_ROUTES_ENTRIES, other_routes_bit},
     wire::ip::{ETHERTYPE_IPV6, Family as _, V4, V6, is_mapped},
 };
 
 use crate::opaque::{opaque, opaque_ref};
 
 #[btf_map]
-pub static OTHER_ROUTES: Array<u64, { OTHER_ROUTES_ENTRIES as usize }> = Array::new();
+static OTHER_ROUTES: Array<u64, { OTHER_ROUTES_ENTRIES as usize }> = Array::new();
 #[btf_map]
 static ADDRESS_LINKS: HashMap<[u64; 2], AddressLink, { ADDRESSES_MAX as usize }> = HashMap::new();
 
@@ -113,6 +114,31 @@ pub fn route_to_node(program: TcContext, node: &Address, config: &Config) -> u32
     let mut lookup = FibLookup::of(&query, config.vxlan);
     lookup.ask(&program);
     if lookup.interface == config.vxlan { 0 } else { lookup.interface }
+}
+
+/// See [`route_to`](shoal_datapath::Skb::route_to).
+#[inline(never)] // a lookup takes 64 bytes of stack
+pub fn route_to(program: TcContext, destination: &Address, from: u32) -> u32 {
+    let destination = opaque_ref(destination);
+    let is_ipv6 = !is_mapped(destination);
+    let ethertype = if is_ipv6 { V6::ETHERTYPE } else { V4::ETHERTYPE };
+    let query = RouteQuery { source: [0; 16], destination: *destination, length: 0, ethertype };
+    let mut lookup = FibLookup::of(&query, from);
+    let prefix = u16::from_be(lookup.destination[0] as u16);
+    let is_unknown = lookup.ask(&program) == i64::from(BPF_FIB_LKUP_RET_FWD_DISABLED);
+    match lookup.interface {
+        interface if interface != from => interface,
+        _ if is_unknown && !has_other_routes(is_ipv6, prefix) => 0,
+        _ => NO_ROUTE,
+    }
+}
+
+/// Whether a route may lead to addresses with these first 16 bits by another than the default
+/// uplink.
+#[inline(always)]
+pub fn has_other_routes(is_ipv6: bool, prefix: u16) -> bool {
+    let (entry, bit) = other_routes_bit(is_ipv6, prefix);
+    OTHER_ROUTES.get(entry).is_some_and(|bits| bits & bit != 0)
 }
 
 /// An address in two words, which the compiler does not merge into a misaligned one.

@@ -36,7 +36,11 @@ use shoal_datapath::{
 };
 
 use self::{control_block::note, route_lookup::ask_routes};
-use crate::{notes, opaque::is_zero, routes::route_to_node};
+use crate::{
+    notes,
+    opaque::is_zero,
+    routes::{route_to, route_to_node},
+};
 
 /// One when the test bed has loaded the programs. Any other value means "no"; this one occurs
 /// nowhere else, because the compiler lets equal constants share their memory, and whoever looked
@@ -427,6 +431,20 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
+    fn route_to(&self, destination: &Address, from: u32) -> u32 {
+        if TEST.load() == 1 {
+            return self.noted(note::INTERFACE);
+        }
+        route_to(self.alias().ctx, destination, from)
+    }
+
+    #[inline(always)]
+    fn change_family(&mut self, ethertype: u16) -> bool {
+        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
+        unsafe { bpf_skb_change_proto(self.skb(), ethertype.to_be(), 0) == 0 }
+    }
+
+    #[inline(always)]
     fn tunnel_route(&self, node: &Address, config: &Config) -> u32 {
         if TEST.load() == 1 {
             return self.noted(note::INTERFACE);
@@ -513,13 +531,6 @@ impl Skb {
         // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
         let rc = unsafe { bpf_skb_adjust_room(self.skb(), bytes, BPF_ADJ_ROOM_MAC, flags) };
         is_done(BPF_FUNC_skb_adjust_room, rc)
-    }
-
-    /// Has the kernel take the packet for one of the other family. See [`IPV6_MORE`].
-    #[inline(always)]
-    fn change_family(&mut self, ethertype: u16) -> bool {
-        // SAFETY: as above.
-        unsafe { bpf_skb_change_proto(self.skb(), ethertype.to_be(), 0) == 0 }
     }
 
     /// The same packet, by value: a reference would keep this one on the stack.

@@ -133,7 +133,7 @@ fn note_packet<P: Watched>(hook: u32, packet: &P) {
     // SAFETY: as above; the helpers take nothing.
     unsafe {
         (*run).at_ns = bpf_ktime_get_ns();
-        (*run).reasons = [0; 2];
+        (*run).reasons = [0; 4];
         (*run).length = packet.length();
         (*run).interface = packet.interface();
         // Field by field: for zeros that lie together the compiler calls a loop.

@@ -15,6 +15,10 @@ use crate::{
 pub const TASK_ACTIONS: [&str; 9] =
     ["start", "complete", "fail", "unready", "ready", "eject", "readmit", "drain", "resume"];
 
+/// Extension of a request to a manager: who sent it to the daemon.
+#[derive(Clone, Debug)]
+pub struct User(pub String);
+
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
@@ -38,6 +42,12 @@ impl Message {
     /// keep for themselves has changed, such as the address that is given out next.
     #[must_use]
     pub fn of(event: &Event, now_ns: u64) -> Option<Self> {
+        let mut message = Self::of_object(event, now_ns)?;
+        message.attributes.extend((!event.user.is_empty()).then(|| ("user", event.user.clone())));
+        Some(message)
+    }
+
+    fn of_object(event: &Event, now_ns: u64) -> Option<Self> {
         let object = event.object.as_ref()?;
         if let Of::Task(task) = object.object.as_ref()? {
             // How it ended was told when it did.
@@ -258,7 +268,10 @@ mod tests {
         object: impl Into<Object>,
         old: Option<Object>,
     ) -> Option<Message> {
-        Message::of(&Event { action: action.into(), object: Some(object.into()), old }, 7)
+        Message::of(
+            &Event { user: String::new(), action: action.into(), object: Some(object.into()), old },
+            7,
+        )
     }
 
     /// Its words, as `service update web replicas.new=5`.

@@ -10,6 +10,7 @@ use std::cmp::Reverse;
 
 pub use self::stored::ManagerLevel;
 use crate::duration::SHUTDOWN_DELAY;
+use crate::spec::options::OPTIONS;
 use crate::{
     Affinity, ClusterSpec, NetworkAttachmentConfig, Node, ServiceSpec, TaskSpec, constraint,
 };
@@ -46,19 +47,13 @@ impl Feature {
     const BRIDGE: Self = Self { name: "the network bridge", level: 1 };
     const EMPTY_LABEL: Self = Self { name: "a constraint on an empty label", level: 1 };
     const SCHEDULE: Self = Self { name: "--schedule", level: 1 };
-    const AUTOSCALE: Self = Self { name: "--scale-on", level: 1 };
     const RAFT_TIMING: Self = Self { name: "setting Raft's timing", level: 1 };
     const HEALTH_PORT: Self = Self { name: "--health-port", level: 1 };
     const HOST_IP: Self = Self { name: "publishing on one address", level: 2 };
     /// A deny list, of a service or the cluster.
     pub const DENY_FROM: Self = Self { name: "--deny-from", level: 2 };
-    const RATE_LIMIT: Self = Self { name: "a rate limit", level: 2 };
     /// Floating IPs.
     pub const ADDRESS: Self = Self { name: "a floating IP", level: 2 };
-    const PREFER: Self = Self { name: "--prefer", level: 3 };
-    const SLOW_START: Self = Self { name: "--slow-start", level: 3 };
-    const CANARY: Self = Self { name: "--canary", level: 3 };
-    const AFFINITY_TIMEOUT: Self = Self { name: "--affinity-timeout", level: 3 };
     const UDP_FLOW: Self = Self { name: "--affinity udp-flow", level: 3 };
     /// A node's weight.
     pub const WEIGHT: Self = Self { name: "a node's weight", level: 3 };
@@ -70,13 +65,20 @@ impl Feature {
     /// [`ManagerLevel`]: a manager that loses the setting only returns the cluster to VXLAN.
     pub const TUNNEL_BYPASS: Self = Self { name: "--tunnel-bypass auto", level: 5 };
     /// Extensions of the ingress network. Only managers need to know them.
-    pub const INGRESS_GROWTH: Self = Self { name: "a grown ingress network", level: 5 };
+    pub const INGRESS_GROWTH: Self = Self { name: "ingress network expansion", level: 5 };
     /// A change of the address pools, which only managers need to know as well.
     pub const ADDRESS_POOLS: Self = Self { name: "changing --default-addr-pool", level: 5 };
     const SHUTDOWN_DELAY: Self = Self { name: "--shutdown-delay", level: 5 };
     const HEALTH_ON_DRAIN: Self = Self { name: "--health-on-drain pass", level: 5 };
     const READY: Self = Self { name: "--ready", level: 5 };
-    const NO_EJECTION: Self = Self { name: "--outlier-ejection off", level: 5 };
+    /// External backends.
+    pub const BACKEND: Self = Self { name: "--backend", level: 5 };
+    /// Named deny lists. Only managers need to know them.
+    pub const DENY_LISTS: Self = Self { name: "a named deny list", level: 5 };
+    /// A standalone container on networks of both the cluster and its engine. Other workers need
+    /// not know that.
+    pub const ENGINE_NETWORKS: Self =
+        Self { name: "a container with ports or a local network", level: 5 };
     /// `task drain`.
     pub const TASK_DRAIN: Self = Self { name: "task drain", level: 5 };
 
@@ -101,8 +103,14 @@ impl Feature {
     /// Nor can one block the tunnel bypass, which is used only with nodes that answer its probes.
     #[must_use]
     pub fn is_blocked_by(self, node: &Node) -> bool {
-        let needs_workers =
-            ![Self::DENY_FROM, Self::TUNNEL_BYPASS, Self::ADDRESS_POOLS].contains(&self);
+        let needs_workers = ![
+            Self::DENY_FROM,
+            Self::TUNNEL_BYPASS,
+            Self::ADDRESS_POOLS,
+            Self::DENY_LISTS,
+            Self::ENGINE_NETWORKS,
+        ]
+        .contains(&self);
         node.feature_level() < self.level && (needs_workers || node.is_manager())
     }
 
@@ -121,27 +129,20 @@ impl Feature {
     /// The features that a spec either uses or does not.
     pub fn used_by(spec: &ServiceSpec) -> impl Iterator<Item = Self> + use<> {
         let endpoint = spec.endpoint.as_ref();
-        let policy = spec.balancing();
+        let options = OPTIONS.iter().filter(|it| it.level != 0 && it.field.is_set(spec));
+        let options = Vec::from_iter(options.map(|it| Self { name: it.flag, level: it.level }));
         let features = [
-            (Self::PREFER, !policy.prefer.is_empty()),
-            (Self::SLOW_START, policy.slow_start_ns != 0),
-            (Self::CANARY, policy.canary != 0 || policy.canary_max_failures.is_some()),
-            (Self::NO_EJECTION, policy.no_outlier_ejection),
-            (Self::AFFINITY_TIMEOUT, policy.affinity_timeout_ns != 0),
             (Self::UDP_FLOW, endpoint.is_some_and(|it| it.affinity() == Affinity::UdpFlow)),
-            (Self::AUTOSCALE, spec.autoscale.is_some()),
             (Self::HOST_IP, spec.ports().iter().any(|port| port.host_ip.is_some())),
-            (Self::DENY_FROM, endpoint.is_some_and(|it| !it.deny_from.is_empty())),
-            (
-                Self::RATE_LIMIT,
-                endpoint.is_some_and(|it| it.rate_limit | it.client_rate_limit != 0),
-            ),
             (
                 Self::EMPTY_LABEL,
                 spec.constraints().iter().any(|it| constraint::has_empty_value(it)),
             ),
         ];
-        used(features).chain(spec.task.as_deref().map(Self::of_task).into_iter().flatten())
+        options
+            .into_iter()
+            .chain(used(features))
+            .chain(spec.task.as_deref().map(Self::of_task).into_iter().flatten())
     }
 
     /// The features that a node must have to run a task.
@@ -152,6 +153,8 @@ impl Feature {
             (Self::DEVICES, container.is_some_and(|it| !it.devices.is_empty())),
             (Self::PRIVILEGES, privileges.is_some_and(|it| !it.is_default())),
             (Self::API_READ_ONLY, container.is_some_and(|it| it.api_read_only)),
+            (Self::BACKEND, !spec.external_backend.is_empty()),
+            (Self::ENGINE_NETWORKS, spec.has_engine_networks()),
             (Self::READY, spec.readiness.is_some()),
             (Self::BRIDGE, spec.networks.iter().any(NetworkAttachmentConfig::is_bridge)),
         ])
@@ -190,6 +193,12 @@ fn highest(features: impl IntoIterator<Item = Feature>) -> u32 {
 }
 
 impl TaskSpec {
+    /// Whether it is a standalone container that also has networks of its engine.
+    #[must_use]
+    pub fn has_engine_networks(&self) -> bool {
+        self.engine_networks() != crate::EngineNetworks::None
+    }
+
     /// The lowest feature level of a node that applies all of the task's options.
     #[must_use]
     pub fn node_level(&self) -> u32 {

@@ -4,51 +4,26 @@
 //! sent over the wire, and fields can be added without breaking older nodes. This crate reads and
 //! checks objects. It makes no decisions about them and does no I/O.
 
-pub mod access;
-pub mod address;
-pub mod autoscale;
-pub mod balancing;
-pub mod bypass;
 mod cluster;
-pub mod constraint;
-pub mod defaults;
-pub mod deny_list;
-mod devices;
-pub mod duration;
-pub mod encryption;
-pub mod escape;
+pub mod compat;
+mod error;
 pub mod events;
+pub mod failures;
 pub mod features;
-mod files;
+mod formats;
 pub mod id;
-pub mod labels;
 pub mod limits;
-pub mod linux;
-pub mod local_volume;
-pub mod names;
-mod network;
-mod network_members;
+mod networking;
 mod objects;
 pub mod pieces;
-mod ports;
-mod privileges;
-pub mod rate;
-pub mod readiness;
-mod reference;
-pub mod schedule;
 mod secrets;
 mod shared;
-pub mod size;
-pub mod template;
-pub mod text;
+mod spec;
+mod storage;
 pub mod time;
-pub mod token;
 mod unschedulable;
 mod usage;
 pub mod validate;
-mod volume;
-pub mod volume_use;
-mod words;
 
 /// The messages and services of `proto/shoal/v1`, as `cargo xtask build-protos` writes them.
 #[allow(
@@ -64,15 +39,22 @@ pub mod v1 {
 }
 
 pub use cluster::{ADDRESS_POOL, REMOVED_NODE, SUBNET_SIZE, TASK_HISTORY};
-pub use files::FileKind;
-pub use network::{
-    ADDRESS_IN_USE, BRIDGE, HOST_GATEWAY, MTU_OPTION, OTHER_FAMILY, Predefined, VNI_MAX, VNI_MIN,
-    ipv4_of, ipv6_of,
+pub use error::Failure;
+pub use formats::reference::{InvalidReference, Reference};
+pub use formats::words::Words;
+pub use formats::{duration, escape, rate, rfc3339, size, suggest, text, token};
+pub use networking::network::{
+    BRIDGE, HOST_GATEWAY, MTU_OPTION, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
 };
-pub use network_members::Everybody;
+pub use networking::network_members::Everybody;
+pub use networking::{access, address, bypass, deny_list, encryption, names};
 pub use objects::DATA_PATH_PORT;
-pub use ports::single_ports;
-pub use reference::{InvalidReference, Reference};
 pub use shared::Shared;
+pub use spec::ports::single_ports;
+pub use spec::{
+    autoscale, balancing, constraint, defaults, dirty, external, labels, linux, readiness,
+    schedule, template,
+};
+pub use storage::files::FileKind;
+pub use storage::{local_volume, volume_use};
 pub use v1::*;
-pub use words::Words;

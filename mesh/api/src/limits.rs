@@ -20,6 +20,8 @@ pub const MOST_STATUSES: usize = 200;
 pub const MOST_FLOATING_IPS: usize = 128;
 /// Networks of the cluster's deny list. All of them fit in one gRPC message.
 pub const MOST_DENIED: usize = 200_000;
+/// Named deny lists of a cluster.
+pub const MOST_DENY_LISTS: usize = 32;
 /// Ports that are published on one address, of all services together.
 pub const MOST_BOUND_PORTS: usize = 65_536;
 /// Volumes that the managers learn from one node's reports. Those that tasks use are not limited.

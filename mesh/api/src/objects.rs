@@ -110,7 +110,7 @@ impl Obstacle {
             Self::None => "",
             Self::DiskFull => "its disk is full",
             Self::DiskReadOnly => "its disk is read-only",
-            Self::NoRuntime => "its Docker Engine does not answer",
+            Self::NoRuntime => "its Docker Engine does not respond",
             Self::ShuttingDown => "its host is shutting down",
         }
     }
@@ -146,6 +146,12 @@ impl TaskState {
 }
 
 impl Task {
+    /// What its engine provides, if it is a standalone container.
+    #[must_use]
+    pub fn engine_networks(&self) -> crate::EngineNetworks {
+        self.spec.as_ref().map(|spec| spec.engine_networks()).unwrap_or_default()
+    }
+
     /// The stack that it belongs to; empty for none.
     #[must_use]
     pub fn stack(&self) -> &str {
@@ -175,10 +181,13 @@ impl Task {
         format!("{}.{}", self.service_name, self.place())
     }
 
-    /// What tells the task from the others of its service: the slot, or the node's id for global
-    /// services.
+    /// What tells the task from the others of its service: the slot, the node's id for global
+    /// services, or a forwarder's backend.
     #[must_use]
     pub fn place(&self) -> String {
+        if let Some(backend) = self.external_backend() {
+            return backend.to_owned();
+        }
         // Tasks of an older release do not say it. Of those with slots, only a job's have slot 0.
         let per_node = self.per_node || (self.slot == 0 && self.job_iteration == 0);
         if per_node { self.node_id.clone() } else { self.slot.to_string() }

@@ -35,7 +35,7 @@ impl Exclusion {
             Filter::Ready => format!("{nodes} not available for new tasks"),
             Filter::DiskFull => format!("disk full on {nodes}"),
             Filter::DiskReadOnly => format!("disk read-only on {nodes}"),
-            Filter::Runtime => format!("no Docker Engine answers on {nodes}"),
+            Filter::Runtime => format!("no Docker Engine responds on {nodes}"),
             Filter::Resource => format!("insufficient resources on {nodes}"),
             Filter::Plugin => format!("missing plugin on {nodes}"),
             Filter::Constraint => format!("scheduling constraints not satisfied on {nodes}"),

@@ -64,8 +64,11 @@ pub enum Invalid {
     #[error(transparent)]
     File(#[from] InvalidFile),
     /// Only a node asks for such tasks.
-    #[error("a service's tasks run containers of their own and attach no others")]
+    #[error("a service's task cannot attach an existing container")]
     AttachedContainer,
+    /// A service lists its backends in its balancing policy.
+    #[error("only the managers create forwarders: use --backend")]
+    Forwarder,
     /// Every node answers DNS queries for it.
     #[error(
         "invalid container name: use at most {NAME_BYTES} letters, digits, `_`, `.` and `-`, \
@@ -104,7 +107,7 @@ pub enum Invalid {
     MaxConcurrent,
     /// Specs are replicated to all managers, and every task carries its service's, so they must be
     /// small.
-    #[error("{what} spec is {bytes} bytes long, the most is {most}")]
+    #[error("{what} spec is {bytes} bytes long, which exceeds the limit of {most}")]
     TooLarge {
         /// `service`, `node`, `cluster`, `network`, `secret`, `config`.
         what: &'static str,
@@ -172,7 +175,7 @@ pub enum Invalid {
     #[error("invalid Role: {role:?}")]
     Role { role: String },
     /// A node's description is replicated to all managers, so it must be small.
-    #[error("node description is {bytes} bytes long, the most is {most}")]
+    #[error("node description is {bytes} bytes long, which exceeds the limit of {most}")]
     Description {
         /// Encoded size.
         bytes: usize,
@@ -229,10 +232,21 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
         return Err(Invalid::Label);
     }
     let task = spec.task.as_ref().ok_or(InvalidTask::NoContainer)?;
-    if !task.attached_container.is_empty() {
+    if !task.attached_container.is_empty() || task.engine_networks != 0 {
         return Err(Invalid::AttachedContainer);
     }
-    task::check(task)?;
+    if !task.external_backend.is_empty() {
+        return Err(Invalid::Forwarder);
+    }
+    crate::external::check(spec)?;
+    if spec.image().is_empty() && !spec.backends().is_empty() {
+        // Tasks may follow, so all but their image must be valid.
+        let mut task = TaskSpec::clone(task);
+        task.container.iter_mut().for_each(|it| it.image = "rootfs:/".into());
+        task::check(&task)?;
+    } else {
+        task::check(task)?;
+    }
     if let Some(container) = &task.container {
         template::check(container, &spec.labels)?;
         files::references(container)?;

@@ -15,14 +15,14 @@ use shoal_api::{
 };
 
 use crate::answer::WriteAnswer;
-use crate::data_path;
 use crate::draft::Draft;
 use crate::encryption;
-use crate::membership;
-use crate::networks;
-use crate::node_failure::MISSING;
+use crate::ipam::subnets::{choose_subnet, subnets_of};
+use crate::nodes::data_path;
+use crate::nodes::membership;
+use crate::nodes::node_failure::MISSING;
 use crate::refusal::Refusal;
-use crate::subnets::{choose_subnet, subnets_of};
+use crate::writes::networks;
 
 /// What the first manager brings to found a cluster.
 #[derive(Clone, Default)]

@@ -1,16 +1,19 @@
 //! The cluster clock: chooses the instant from which a new leader counts.
 //!
-//! The cluster's time never goes back, so a single leader with a clock that is years ahead would
-//! spoil it for ever. Therefore a leader compares its clock with those of the other managers, and
-//! ignores clocks that are behind the newest time in the store. Time may advance by any amount,
-//! since a cluster may have been switched off for a year.
+//! An election never sets the cluster's time back. A leader compares its clock with those of the
+//! other managers, and ignores clocks that are behind the newest time in the store. Time may
+//! advance by any amount, since a cluster may have been switched off for a year.
+//!
+//! If the managers later agree on another time, the leader makes a [`ClockCorrection`].
 
 use std::time::Duration;
 
-use shoal_api::Meta;
+use shoal_api::features::ManagerLevel as _;
 use shoal_api::time::Timestamp;
+use shoal_api::{Batch, Meta, TaskState, UpdateState};
 
 use crate::store::Store;
+use shoal_api::duration::REMOVED_NODE_KEPT;
 
 /// Clocks that differ by less agree well enough: nothing in the cluster depends on an hour.
 const SKEW_TOLERANCE: Duration = Duration::from_secs(60 * 60);
@@ -35,6 +38,62 @@ pub fn cluster_time(store: &Store, own: Timestamp, others: &[Timestamp]) -> Time
     if agrees { own } else { middle }.max(newest)
 }
 
+/// Sets the cluster's time to the leader's clock. The leader then starts over, as if just elected.
+#[derive(Debug, PartialEq)]
+pub enum ClockCorrection {
+    /// Needs no write.
+    Forward,
+    /// The leader must commit this batch first.
+    Back(Batch),
+}
+
+impl ClockCorrection {
+    /// Whether two clocks differ by enough for a correction.
+    #[must_use]
+    pub fn is_worthwhile(one: Timestamp, other: Timestamp) -> bool {
+        one.since(other).max(other.since(one)) > Duration::from_mins(1)
+    }
+
+    /// The correction of the cluster's time `now` that is safe, if any. The clocks are as in
+    /// [`cluster_time`].
+    #[must_use]
+    pub fn of(store: &Store, now: Timestamp, own: Timestamp, others: &[Timestamp]) -> Option<Self> {
+        let agreeing = others.iter().filter(|it| !Self::is_worthwhile(own, **it)).count() + 1;
+        if agreeing * 2 <= store.managers().count().max(others.len() + 1) {
+            return None;
+        }
+        if own > now {
+            // If the clocks are wrong, such a certificate would be accepted after the step back.
+            let mut revocations = store.cluster()?.removed_nodes.values();
+            let forgets =
+                revocations.any(|it| (now + REMOVED_NODE_KEPT..=own).contains(&Timestamp(*it)));
+            return (!forgets && !is_waiting(store, now)).then_some(Self::Forward);
+        }
+        // A host without a battery boots into a time before the cluster existed.
+        let is_plausible = own.nanos() >= store.cluster()?.meta?.created_at_ns;
+        let batch = Batch { now_ns: own.nanos(), rewound_from_ns: now.nanos(), ..Batch::default() };
+        (is_plausible && store.managers_support(batch.manager_level())).then_some(Self::Back(batch))
+    }
+}
+
+/// Whether a step forward would cut short a wait that began within the last hour. Older ones do not
+/// count, or one dead node would prevent the step for ever.
+fn is_waiting(store: &Store, now: Timestamp) -> bool {
+    let silences = store.nodes().filter_map(|node| node.silent_since());
+    let tasks = store.tasks().filter(|task| match task.state() {
+        TaskState::Running => task.desired_state() > TaskState::Running,
+        state => state == TaskState::Starting,
+    });
+    let updates = store.services().filter_map(|service| service.update_status.as_ref());
+    let updates = updates
+        .filter(|it| matches!(it.state(), UpdateState::Updating | UpdateState::RollbackStarted));
+    let mut waits = silences
+        .chain(tasks.filter_map(|task| Some(Timestamp(task.meta?.updated_at_ns))))
+        .chain(updates.map(|it| Timestamp(it.started_at_ns)));
+    waits.any(|since| now.since(since) < Duration::from_hours(1))
+        || store.volume_locations().any(|it| it.moving.is_some())
+}
+
 /// When the newest object of the store was written.
 fn newest(store: &Store) -> Timestamp {
     let nodes = store.nodes().filter_map(|node| node.meta.as_ref());
@@ -49,7 +108,7 @@ fn newest(store: &Store) -> Timestamp {
 
 #[cfg(test)]
 mod tests {
-    use shoal_api::{Batch, Network};
+    use shoal_api::{Cluster, Network, Task, TaskStatus};
 
     use super::*;
 
@@ -65,7 +124,8 @@ mod tests {
     fn check(own: u64, others: &[u64], expected: u64) {
         let mut store = Store::default();
         let network = Network { id: "n".into(), ..Network::default() };
-        let batch = Batch { changes: vec![network.put()], now_ns: at(NEWEST).nanos() };
+        let batch =
+            Batch { changes: vec![network.put()], now_ns: at(NEWEST).nanos(), ..Batch::default() };
         store.apply(1, &batch).unwrap();
         let others: Vec<_> = others.iter().map(|clock| at(*clock)).collect();
         assert_eq!(cluster_time(&store, at(own), &others), at(expected), "{own} beside {others:?}");
@@ -97,5 +157,40 @@ mod tests {
         check(0, &[0, 0], NEWEST);
         check(0, &[], NEWEST);
         check(NEWEST - 5, &[NEWEST + 5], NEWEST);
+    }
+
+    #[test]
+    fn a_correction_needs_a_majority_of_plausible_clocks_and_shortens_no_grace_period() {
+        let mut store = Store::default();
+        let batch = |change| Batch {
+            changes: vec![change],
+            now_ns: at(NEWEST).nanos(),
+            ..Batch::default()
+        };
+        let removed_nodes = [("gone".into(), at(NEWEST + 2 * YEAR).nanos())].into();
+        store
+            .apply(1, &batch(Cluster { id: "c".into(), removed_nodes, ..Cluster::default() }.put()))
+            .unwrap();
+        let [right, ahead] = [NEWEST + 5, NEWEST + YEAR].map(at);
+        let goes_back = |own, others: &[Timestamp]| {
+            matches!(
+                ClockCorrection::of(&store, ahead, own, others),
+                Some(ClockCorrection::Back(_))
+            )
+        };
+        assert!(goes_back(right, &[]) && goes_back(right, &[right, ahead]));
+        assert!(!goes_back(right, &[ahead]) && !goes_back(at(HOUR), &[]));
+
+        assert_eq!(ClockCorrection::of(&store, right, ahead, &[]), Some(ClockCorrection::Forward));
+        assert_eq!(ClockCorrection::of(&store, right, at(NEWEST + 3 * YEAR), &[]), None);
+        let stopping = Task {
+            id: "t".into(),
+            desired_state: TaskState::Shutdown.into(),
+            status: Some(TaskStatus { state: TaskState::Running.into(), ..TaskStatus::default() }),
+            ..Task::default()
+        };
+        store.apply(2, &batch(stopping.put())).unwrap();
+        assert_eq!(ClockCorrection::of(&store, right, ahead, &[]), None);
+        assert!(ClockCorrection::of(&store, at(NEWEST + HOUR), ahead, &[]).is_some());
     }
 }

@@ -15,12 +15,12 @@ use shoal_api::{
 
 use crate::answer::WriteAnswer;
 use crate::bootstrap::{self, Founding};
-use crate::certificate_policy::CertificatePolicy;
 use crate::dispatcher::{Dispatcher, Heartbeat};
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::log::{self, LogLine};
-use crate::membership::{self, Reachable};
+use crate::nodes::certificate_policy::CertificatePolicy;
+use crate::nodes::membership::{self, Reachable};
 use crate::refusal::Refusal;
 use crate::requests;
 use crate::role::StepContext;

@@ -221,7 +221,11 @@ impl<'a> Draft<'a> {
             let witness = network.map(|it| Network::clone(it).into()).or_else(cluster);
             changes.extend(witness.map(|it| Change { change: Some(change::Change::Put(it)) }));
         }
-        let batch = (!changes.is_empty()).then(|| Batch { changes, now_ns: self.now.nanos() });
+        let batch = (!changes.is_empty()).then(|| Batch {
+            changes,
+            now_ns: self.now.nanos(),
+            ..Batch::default()
+        });
         (batch, self.journal)
     }
 }

@@ -65,6 +65,11 @@ pub fn check_features(
         }
         Write::UpdateTask(request) if request.drained => Some(Feature::TASK_DRAIN),
         Write::CreateAddress(_) => Some(Feature::ADDRESS),
+        Write::Attach(write) => {
+            let spec = write.request.as_ref().and_then(|it| it.spec.as_deref());
+            spec.filter(|it| it.has_engine_networks()).map(|_| Feature::ENGINE_NETWORKS)
+        }
+        Write::UpdateDenyList(request) if !request.list.is_empty() => Some(Feature::DENY_LISTS),
         Write::UpdateDenyList(request) if !request.add.is_empty() => Some(Feature::DENY_FROM),
         _ => None,
     };

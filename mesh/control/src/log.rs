@@ -97,11 +97,11 @@ fn of_task(draft: &Draft<'_>, task: &Task) -> Option<LogLine> {
     } else if task.state().is_terminal() {
         let err = task.status.as_ref().map_or("", |status| &status.err);
         match err.lines().next() {
-            Some(err) => format!("it ended as {}: {err}", task.state().word()),
-            None => format!("it ended as {}", task.state().word()),
+            Some(err) => format!("it terminated in state {}: {err}", task.state().word()),
+            None => format!("it terminated in state {}", task.state().word()),
         }
     } else if task.displaced {
-        "its copy of a volume is being moved or no longer used".to_owned()
+        "its copy of a volume is being moved or is no longer in use".to_owned()
     } else if !task.evicted.is_empty() {
         task.evicted.clone()
     } else if !task.misplaced.is_empty() {

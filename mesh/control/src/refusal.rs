@@ -2,6 +2,7 @@
 //!
 //! The manager maps each [`RefusalKind`] to a gRPC code.
 
+use shoal_api::ErrorReason;
 use shoal_api::validate::Invalid;
 
 /// The kind of a refusal. The manager maps it to a gRPC code.
@@ -31,7 +32,7 @@ pub enum Refusal {
     #[error(transparent)]
     Invalid(#[from] Invalid),
     /// The request is empty, or of a newer release.
-    #[error("the request is empty or of a newer release")]
+    #[error("the request is empty or from a newer release: upgrade the leader")]
     Empty,
     /// A node must come with an id.
     #[error("a node must present an id")]
@@ -82,8 +83,8 @@ pub enum Refusal {
     DenyListChange,
     /// The joining node would ignore an option that is in use.
     #[error(
-        "the cluster uses {feature}, which the joining node's release does not know: upgrade that \
-         node first"
+        "the cluster uses {feature}, which the joining node's release does not support: upgrade \
+         that node first"
     )]
     OldJoiningNode { feature: &'static str },
     /// The node would be a manager that cannot read the store.
@@ -135,7 +136,7 @@ pub enum Refusal {
     /// A data-path address identifies a node, so two nodes cannot have the same.
     #[error(
         "data path address {addr} belongs to node {name} ({id}), which is up: {}",
-        shoal_api::ADDRESS_IN_USE
+        shoal_api::compat::ADDRESS_IN_USE
     )]
     DataPathTaken {
         addr: String,
@@ -148,18 +149,18 @@ pub enum Refusal {
     #[error(
         "{}: this node has {own}, and the cluster {other}. Choose another with --advertise-addr or \
          --data-path-addr",
-        shoal_api::OTHER_FAMILY
+        shoal_api::compat::OTHER_FAMILY
     )]
     DataPathFamily { own: std::net::IpAddr, other: std::net::IpAddr },
     /// No packet from another host reaches a loopback address.
     #[error(
-        "data path addresses {own} and {other} cannot reach each other: a loopback address suits \
-         only a cluster of one host. Give that node another with --advertise-addr"
+        "data path addresses {own} and {other} cannot reach each other: a loopback address works \
+         only in a single-node cluster. Give that node another with --advertise-addr"
     )]
     DataPathLoopback { own: std::net::IpAddr, other: std::net::IpAddr },
     /// Every port of the range that ports are chosen from is taken.
     #[error(
-        "no published port is free in {first}-{last}/{protocol}: name one, or remove a service"
+        "no published port is free in {first}-{last}/{protocol}: specify one, or remove a service"
     )]
     NoPortFree {
         /// First of the range.
@@ -170,7 +171,7 @@ pub enum Refusal {
         protocol: &'static str,
     },
     /// All numbers of this kind are taken.
-    #[error("the cluster has its most {what}: {most}")]
+    #[error("the cluster has reached its limit of {most} {what}: remove some first")]
     Full {
         /// `services`, `nodes`.
         what: &'static str,
@@ -201,8 +202,8 @@ pub enum Refusal {
     Removed { id: String },
     /// The certificate is expired, and is not the last one that the node was given.
     #[error(
-        "node {id} was given a newer certificate than the expired one that is shown for it: wait \
-         until that has expired, too, or join again as a new node"
+        "node {id} presents an expired certificate, but a newer one was issued: wait until that \
+         expires, or rejoin as a new node"
     )]
     OldCertificate { id: String },
     /// Without managers nobody could manage the cluster.
@@ -222,7 +223,7 @@ pub enum Refusal {
     #[error("node {id} is still being demoted: promote it when it is a worker")]
     StillDemoting { id: String },
     /// Without the node's address the other managers could not reach it.
-    #[error("node {id} has not told its address yet: promote it when it is ready")]
+    #[error("node {id} has not reported its address yet: promote it when it is ready")]
     NoAddr { id: String },
     /// A manager must be demoted before it is removed.
     #[error(
@@ -237,13 +238,13 @@ pub enum Refusal {
     #[error("can't find manager in raft memberlist")]
     NotInRaft,
     /// Autolock and an unlock key come together, or not at all.
-    #[error("an unlock key goes with autolock, and autolock with an unlock key")]
+    #[error("autolock and the unlock key must be set together")]
     UnlockKey,
     /// Without autolock there is no unlock key to rotate.
     #[error("cannot rotate because autolock is not turned on")]
     NoAutolock,
     /// A new root was given, but the spec does not ask for a rotation.
-    #[error("a new root CA takes a rotation: raise force_rotate with it")]
+    #[error("a new root CA requires a rotation: increment force_rotate")]
     RootNotForced,
     /// Nobody could sign certificates under this root.
     #[error(
@@ -285,7 +286,10 @@ pub enum Refusal {
     #[error("network {name} not manually attachable")]
     NotAttachable { name: String },
     /// The node gets no new tasks.
-    #[error("node {name} gets no containers on the cluster's networks: its availability is {word}")]
+    #[error(
+        "node {name} cannot attach containers to the cluster's networks: its availability is \
+         {word}"
+    )]
     NodeTakesNothing {
         /// Its host name.
         name: String,
@@ -294,8 +298,7 @@ pub enum Refusal {
     },
     /// A node asks for such tasks by itself, so their number has a limit.
     #[error(
-        "node {name} has {} containers on the cluster's networks, the most that it may have: \
-         stop some",
+        "node {name} has {} containers on the cluster's networks, which is the limit: stop some",
         shoal_api::limits::MOST_ATTACHED
     )]
     TooManyAttached {
@@ -304,7 +307,8 @@ pub enum Refusal {
     },
     /// Tasks on both networks could not tell their addresses apart.
     #[error(
-        "networks {name} and {other} have addresses in common: a service can be on one of them"
+        "networks {name} and {other} have overlapping subnets: a service can be on only one of \
+         them"
     )]
     SubnetsOverlap {
         /// One network.
@@ -314,7 +318,7 @@ pub enum Refusal {
     },
     /// Every subnet of the cluster's address pools is taken.
     #[error(
-        "no /{size} subnet is free in the cluster's address pools: name one, or remove a network"
+        "no /{size} subnet is free in the cluster's address pools: specify one, or remove a network"
     )]
     NoSubnetFree { size: u32 },
     /// Every address of the network is taken.
@@ -383,7 +387,7 @@ pub enum Refusal {
     Left { id: String },
     /// The node's state directory was copied, and the original daemon is alive.
     #[error(
-        "node {id} runs twice, and this daemon uses the copy of its state: remove the state \
+        "node {id} is a duplicate, and this daemon uses a cloned state directory: remove the state \
          directory and join as a new node"
     )]
     Copy { id: String },
@@ -404,8 +408,8 @@ pub enum Refusal {
     CannotEncrypt { lacks: &'static str },
     /// A node lacks what encryption needs.
     #[error(
-        "node {node} has no WireGuard: use a kernel that has it, or install wireguard-go and set \
-         wireguard = \"userspace\" in its shoal.toml, then restart its daemon"
+        "node {node} lacks WireGuard support: use a kernel that has it, or install wireguard-go \
+         and set wireguard = \"userspace\" in its shoal.toml, then restart its daemon"
     )]
     NoWireguard { node: String },
     /// WireGuard listens on every node, so nothing else can have its ports.
@@ -437,7 +441,7 @@ pub enum Refusal {
     /// Promoting it would replace tasks that work.
     #[error(
         "the canary of service {service} has failed or is not ready: see `shoal service ps \
-         {service}`; `shoal service update --canary none` rolls it out all the same"
+         {service}`; `shoal service update --canary none` rolls it out anyway"
     )]
     CanaryUnproven { service: String },
     /// An edit outside the task spec would replace tasks by the version that has failed.
@@ -466,6 +470,22 @@ fn plural(names: &[String]) -> &'static str {
 }
 
 impl Refusal {
+    /// For the refusals that a program acts on.
+    #[must_use]
+    pub fn reason(&self) -> ErrorReason {
+        match self {
+            Self::OutOfSequence => ErrorReason::VersionConflict,
+            Self::LastManagerLeaves => ErrorReason::ManagerLeaving,
+            Self::NetworkInUse { by: "task", .. } => ErrorReason::NetworkHasTasks,
+            Self::NoAddressFree { .. } | Self::NoAddressForContainer { .. } => {
+                ErrorReason::SubnetFull
+            }
+            Self::DataPathFamily { .. } => ErrorReason::DataPathFamily,
+            Self::DataPathTaken { .. } => ErrorReason::DataPathAddressInUse,
+            _ => ErrorReason::Unspecified,
+        }
+    }
+
     /// The kind of the refusal.
     #[must_use]
     pub fn kind(&self) -> RefusalKind {

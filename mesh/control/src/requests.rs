@@ -10,12 +10,13 @@ use shoal_api::{FileKind, Write, write};
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
 use crate::features::check_features;
-use crate::membership::{self, Reachable};
+use crate::nodes::membership::{self, Reachable};
+use crate::reconcilers::canary;
 use crate::refusal::Refusal;
-use crate::{
-    addresses, attached, canary, cluster, deny_list, networks, rebalance, secrets, services,
-    task_drain, volumes,
+use crate::writes::{
+    addresses, attached, cluster, deny_list, networks, rebalance, secrets, task_drain,
 };
+use crate::{services, volumes};
 
 /// Stages one write. Whether the caller may ask for it was checked before.
 ///

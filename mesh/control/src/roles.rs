@@ -7,18 +7,18 @@
 use shoal_api::ServiceMode;
 use shoal_api::time::Timestamp;
 
-use crate::allocator::Allocator;
-use crate::autoscaler::Autoscaler;
-use crate::canary::CanaryWatch;
 use crate::dispatcher::Dispatcher;
 use crate::draft::Draft;
 use crate::encryption::Encryptor;
-use crate::enforcer::Enforcer;
-use crate::evictor::Evictor;
-use crate::orchestrator::{Global, Jobs, Replicated};
-use crate::reaper::Reaper;
+use crate::ipam::allocator::Allocator;
+use crate::orchestrator::{Forwarders, Global, Jobs, Replicated};
+use crate::reconcilers::autoscaler::Autoscaler;
+use crate::reconcilers::canary::CanaryWatch;
+use crate::reconcilers::enforcer::Enforcer;
+use crate::reconcilers::evictor::Evictor;
+use crate::reconcilers::reaper::Reaper;
+use crate::reconcilers::root_rotation::RootRotationReconciler;
 use crate::role::{Role, Seat, StepContext};
-use crate::root_rotation::RootRotationReconciler;
 use crate::scheduler::Scheduler;
 use crate::store::Store;
 use crate::volumes::{Binder, Inventory};
@@ -60,6 +60,7 @@ impl Roles {
                 seat(Replicated::default()),
                 seat(Global::new(ServiceMode::Global)),
                 seat(Jobs::default()),
+                seat(Forwarders::default()),
                 // Binds the tasks that remain to their volumes, before others are placed.
                 seat(Binder::default()),
                 // A new task gets its addresses first, and then its node.

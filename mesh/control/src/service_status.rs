@@ -6,9 +6,9 @@
 //!
 //! Source: `SwarmKit`, manager/controlapi/service.go, `ListServiceStatuses`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_api::{NodeState, Service, ServiceMode, ServiceStatus, Task, TaskState};
+use shoal_api::{BackendCounts, NodeState, Service, ServiceMode, ServiceStatus, Task, TaskState};
 
 use crate::store::Store;
 
@@ -28,8 +28,11 @@ pub fn service_statuses<'s>(
 fn of(store: &Store, service: &Service, down: &BTreeSet<&str>) -> ServiceStatus {
     let mode = service.mode();
     let mut status = ServiceStatus { service_id: service.id.clone(), ..ServiceStatus::default() };
-    let mut nodes = BTreeSet::new();
+    let (mut nodes, mut failed) = (BTreeSet::new(), Vec::new());
     for task in store.tasks_of_service(&service.id) {
+        if task.failed_at_ns().is_some() {
+            failed.push(&**task);
+        }
         if mode.is_job() && task.job_iteration != service.job_iteration() {
             continue;
         }
@@ -51,7 +54,28 @@ fn of(store: &Store, service: &Service, down: &BTreeSet<&str>) -> ServiceStatus 
             u64::try_from(nodes.len()).expect("a length fits in 64 bits")
         }
     };
+    status.crash_loop_at_ns = shoal_api::failures::crash_loop_at_ns(service, failed.into_iter());
+    status.backends = backends(store, service, down);
     status
+}
+
+fn backends(store: &Store, service: &Service, down: &BTreeSet<&str>) -> Option<BackendCounts> {
+    let total = u32::try_from(service.balancing().backends.len()).ok().filter(|it| *it != 0)?;
+    let backends = service.balancing().backends.iter();
+    let checks = BTreeMap::from_iter(
+        backends.map(|it| (Some(&*it.address), service.forwarder(it).readiness)),
+    );
+    let ready = store.forwarders(&service.id).filter(|it| {
+        (it.state(), it.desired_state()) == (TaskState::Running, TaskState::Running)
+            && !it.is_not_ready()
+            && checks
+                .get(&it.external_backend())
+                .is_some_and(|check| check.as_ref() == it.readiness())
+            && !down.contains(it.node_id.as_str())
+            && store.node(&it.node_id).is_some_and(|node| node.silent_since().is_none())
+    });
+    let ready: BTreeSet<_> = ready.map(|it| it.external_backend()).collect();
+    Some(BackendCounts { total, ready: u32::try_from(ready.len()).ok()? })
 }
 
 /// Whether the task shows that its node should have one.

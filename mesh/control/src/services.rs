@@ -6,11 +6,13 @@
 //!
 //! Source: `SwarmKit`, manager/controlapi/service.go.
 
+mod backends;
 mod rollback_target;
 mod unfinished;
 
 use std::collections::BTreeSet;
 
+use shoal_api::dirty::{same_nodes, stands_for};
 use shoal_api::id::IdSource;
 use shoal_api::validate::Invalid;
 use shoal_api::{
@@ -22,11 +24,11 @@ use self::rollback_target::with_tasks_of;
 use self::unfinished::{History, Unfinished};
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
-use crate::orchestrator::dirty::{same_nodes, stands_for};
+use crate::ipam::{allocator, ports};
 use crate::orchestrator::job_status;
 use crate::refusal::Refusal;
 use crate::store::Store;
-use crate::{allocator, networks, ports, secrets};
+use crate::writes::{networks, secrets};
 
 pub(crate) fn create(
     draft: &mut Draft<'_>,
@@ -48,6 +50,7 @@ pub(crate) fn create(
     networks::needs_ingress_network(draft, &spec)?;
     secrets::are_there(draft, &spec)?;
     let ports = ports::choose(draft, "", spec.ports(), &[])?;
+    backends::check(draft, &spec, ("", &ports.ports))?;
     let virtual_ips = networks::renew(draft, &spec, &[])?;
     let numbers = allocator::number_rings(draft, 1)?;
     let id = draft.fresh_id(ids);
@@ -122,6 +125,9 @@ pub(crate) fn update(
     networks::needs_ingress_network(draft, &spec)?;
     secrets::are_there(draft, &spec)?;
     let ports = ports::choose(draft, &service.id, spec.ports(), &service.ports)?;
+    if spec.backends() != service.balancing().backends || ports.ports != service.ports {
+        backends::check(draft, &spec, (&id, &ports.ports))?;
+    }
     let virtual_ips = networks::renew(draft, &spec, &service.virtual_ips)?;
     let ports = ports.take_over(draft, &service.id);
     draft.put(Service {
@@ -189,6 +195,8 @@ fn canary_obstacle(
     };
     if is_mixed {
         Some("its last update is not complete, so no version is stable: roll that back first")
+    } else if stable.image().is_empty() {
+        Some("it has no tasks to compare with: give it replicas, and set its backends' weights")
     } else if stable.ports() != new.ports()
         || networks(stable) != networks(new)
         || stable.constraints() != new.constraints()

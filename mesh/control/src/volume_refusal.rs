@@ -15,12 +15,12 @@ pub enum VolumeRefusal {
     #[error("the move of volume {volume} has timed out or was cancelled: run it again")]
     Expired { volume: String },
     #[error(
-        "volume {volume} is on node {node}, which is not Ready: bring the node back, or go on \
+        "volume {volume} is on node {node}, which is not Ready: recover the node, or continue \
          without its data with `shoal volume abandon {volume}`"
     )]
     SourceDown { volume: String, node: String },
     #[error(
-        "node {node} accepts no tasks: choose one that `shoal node ls` shows as Ready and Active"
+        "node {node} is unschedulable: choose one that `shoal node ls` shows as Ready and Active"
     )]
     TargetUnavailable { node: String },
     #[error(
@@ -45,7 +45,7 @@ pub enum VolumeRefusal {
          --use-existing, or delete that data with --replace"
     )]
     CopyExists { volume: String, node: String },
-    #[error("node {node} has no copy of volume {volume}: leave out --use-existing, or import one")]
+    #[error("node {node} has no copy of volume {volume}: omit --use-existing, or import one")]
     NoCopy { volume: String, node: String },
     #[error(
         "service {service} uses its own copy of volume {volume} on node {node}: choose another node"
@@ -56,14 +56,14 @@ pub enum VolumeRefusal {
     )]
     StillRunning { task: String, node: String },
     #[error(
-        "task {task} uses this volume, and node {node} is healthy: take the data along with \
-         `shoal volume move`, or drain the node first. To start over, scale the service to 0 and \
-         run `shoal volume rm --force`"
+        "task {task} uses this volume, and node {node} is healthy: migrate the data with `shoal \
+         volume move`, or drain the node first. To start over, scale the service to 0 and run \
+         `shoal volume rm --force`"
     )]
     Healthy { task: String, node: String },
     #[error(
-        "tasks mount these volumes together, and stay with any that is left: to go on without all \
-         of them, run `shoal volume abandon {volumes}`"
+        "tasks mount these volumes together, and remain bound to any that is not abandoned: to \
+         continue without all of them, run `shoal volume abandon {volumes}`"
     )]
     Together { volumes: String },
 }

@@ -29,16 +29,16 @@ const ROOT_LIFE: Duration = Duration::from_secs(20 * 365 * 24 * 60 * 60);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CaError {
     /// Not PEM, not X.509, or empty.
-    #[error("the root certificate cannot be read: it must be one certificate in PEM form")]
+    #[error("the root certificate cannot be read: it must be one certificate in PEM format")]
     Unreadable,
     /// More than one certificate.
-    #[error("the root must be one certificate, and {count} were given")]
+    #[error("expected one root CA certificate, found {count}")]
     Several {
         /// How many.
         count: usize,
     },
     /// The certificate may not sign others.
-    #[error("the root certificate is not one of a certificate authority")]
+    #[error("the root certificate is not a CA certificate")]
     NotAuthority,
     /// The certificate may sign only some names.
     #[error("the root certificate has name constraints: it could not sign for every node")]
@@ -59,29 +59,30 @@ pub enum CaError {
     #[error(transparent)]
     Key(#[from] KeyError),
     /// The key has another algorithm or curve than ECDSA over P-256.
-    #[error("the root certificate is not for an ECDSA key of curve P-256")]
+    #[error("the root certificate does not use an ECDSA P-256 key")]
     Algorithm,
     /// Nodes could not check what it signs.
     #[error(
-        "the root certificate has a key that nodes cannot check: use ECDSA with P-256 or P-384, RSA \
-         or Ed25519"
+        "the root certificate has an unsupported key type: use ECDSA with P-256 or P-384, RSA or \
+         Ed25519"
     )]
     Unverifiable,
     /// The key belongs to another certificate.
-    #[error("the private key does not belong to the root certificate")]
+    #[error("the private key does not match the root certificate")]
     KeyMismatch,
     /// The cluster does not have the key of its present root, so it cannot sign the link to a new
     /// one.
     #[error(
-        "the cluster does not have the key of its present root, which must sign the new one: give \
-         the present root with its key first, by \"shoal ca --rotate --ca-cert FILE --ca-key FILE\""
+        "the cluster does not have the key of its current root CA, which must sign the new one: \
+         provide the current root with its key first, by \"shoal ca --rotate --ca-cert FILE \
+         --ca-key FILE\""
     )]
     Unlinked,
     /// Like [`CaError::Unlinked`], and the cluster does not have the new root's key either.
     #[error("rotating from one external CA to a different external CA is not supported")]
     BothExternal,
     /// The cluster does not have its root's key.
-    #[error("the cluster does not have the key of its root: an external CA must sign")]
+    #[error("the cluster does not have its root CA key: an external CA must sign")]
     NoKey,
 }
 

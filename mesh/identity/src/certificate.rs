@@ -1,6 +1,6 @@
 //! Reads a node's certificate: the node, the validity and the key.
 //!
-//! This does not check who issued the certificate. TLS does that, or [`crate::verify`].
+//! This does not check who issued the certificate. TLS does that, or [`crate::verify()`].
 
 use std::fmt;
 
@@ -23,16 +23,16 @@ pub(crate) const MAX_CERTIFICATE: usize = 16 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
     /// No certificate in the text.
-    #[error("there is no certificate in PEM form")]
+    #[error("there is no certificate in PEM format")]
     Missing,
     /// Not X.509, or far too long.
     #[error("the certificate cannot be read")]
     Unreadable,
     /// The names are not those of a node.
-    #[error("the certificate does not name a node, its role and its cluster")]
+    #[error("the certificate's subject lacks a node ID, role or cluster ID")]
     NotANode,
     /// The key has another algorithm.
-    #[error("the certificate is not for an ECDSA key of curve P-256")]
+    #[error("the certificate does not use an ECDSA P-256 key")]
     Algorithm,
 }
 

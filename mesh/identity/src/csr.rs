@@ -26,10 +26,10 @@ pub enum CsrError {
     #[error("the certificate request cannot be read")]
     Unreadable,
     /// The key has another algorithm or curve than ECDSA over P-256.
-    #[error("the certificate request is not for an ECDSA key of curve P-256")]
+    #[error("the certificate request does not use an ECDSA P-256 key")]
     Algorithm,
     /// The signature is wrong, so the sender may not have the private key.
-    #[error("the certificate request is not signed by its own key")]
+    #[error("the certificate request has an invalid signature")]
     Signature,
 }
 

@@ -21,10 +21,10 @@ const MAX_PEM: usize = 16 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// No PEM section with a private key, or one that cannot be read.
-    #[error("this is not a private key in PEM form")]
+    #[error("this is not a private key in PEM format")]
     Unreadable,
     /// Encrypted, or for another algorithm.
-    #[error("the private key is encrypted or not an ECDSA key of curve P-256, the only kind used")]
+    #[error("the private key is encrypted or not an ECDSA P-256 key, the only supported type")]
     Unsupported,
 }
 

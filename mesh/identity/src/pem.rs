@@ -10,7 +10,7 @@ const MAX_TEXT: usize = 256 << 10;
 
 /// The text has a section that cannot be read, or is too long.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is not a list of certificates in PEM form")]
+#[error("this is not a list of certificates in PEM format")]
 pub struct PemError;
 
 /// A certificate as PEM, with lines of 64 characters.

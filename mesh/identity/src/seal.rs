@@ -22,13 +22,13 @@ pub const OVERHEAD: usize = NONCE + TAG;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
     /// The record is too short.
-    #[error("sealed data is cut off: {length} bytes")]
+    #[error("encrypted data is truncated: {length} bytes")]
     TooShort {
         /// How many there are.
         length: usize,
     },
     /// The key or the context is wrong, or bytes have changed. These cases cannot be distinguished.
-    #[error("sealed data does not open: wrong key, or the data is damaged")]
+    #[error("decryption failed: wrong key, or the data is corrupt")]
     Refused,
 }
 

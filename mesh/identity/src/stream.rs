@@ -26,19 +26,19 @@ pub const HEADER: usize = NONCE + TAG;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// The header is not complete.
-    #[error("too short to be a sealed stream")]
+    #[error("too short to be an encrypted stream")]
     TooShort,
     /// The key or the context is wrong, or the header has changed.
-    #[error("wrong key, or not a stream of this kind")]
+    #[error("wrong key or unrecognized stream format")]
     WrongKey,
     /// A piece was changed, moved or cut off, or is from another stream.
-    #[error("piece {piece} is damaged or cut off")]
+    #[error("chunk {piece} is corrupt or truncated")]
     Damaged {
         /// Number of the piece, from 0 on.
         piece: u64,
     },
     /// The end of the stream is missing. All pieces before it are correct.
-    #[error("cut off after piece {piece}")]
+    #[error("truncated after chunk {piece}")]
     Truncated {
         /// Number of the last piece that exists, from 0 on.
         piece: u64,

@@ -21,7 +21,7 @@ pub enum VerifyError {
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// There is no root, or one that cannot be read.
-    #[error("the roots to trust cannot be read")]
+    #[error("cannot read the trusted root certificates")]
     Roots,
     /// A certificate has expired.
     #[error("the certificate of node {node_id} has expired at {at}")]
@@ -40,10 +40,10 @@ pub enum VerifyError {
         at: String,
     },
     /// The certificate has another key than the request.
-    #[error("the certificate is not for the key that it was asked for")]
+    #[error("the certificate does not match the requested key")]
     OtherKey,
     /// The certificate names another node, role or cluster, or lacks the DNS name of servers.
-    #[error("the certificate does not name the node as it was asked to")]
+    #[error("the certificate does not have the requested subject")]
     OtherName,
     /// The chain leads to no trusted root, or a signature is wrong.
     #[error("the certificate of node {node_id} was not issued by this cluster")]

@@ -211,11 +211,20 @@ fn task(backend: &RouteBackend, service: Option<&RouteService>, node_id: String)
         let name = backend.names.as_ref().map_or("", |names| names.task.as_str());
         let name = name.strip_suffix(&format!(".{id}")).unwrap_or(name).to_owned();
         let service = name.rsplit_once('.').map_or("", |(service, _)| service).to_owned();
+        let name = if backend.external_backend.is_empty() {
+            name
+        } else {
+            format!("{service}.{}", backend.external_backend)
+        };
         return Task { name, id, node_id, service, ..Task::default() };
     }
     let Some(service) = service else { return Task { id, node_id, ..Task::default() } };
     // After scaling down, a slot's number may be above the number of places.
-    let place = if service.places != 0 { backend.place.to_string() } else { node_id.clone() };
+    let place = match service.places {
+        _ if !backend.external_backend.is_empty() => backend.external_backend.clone(),
+        0 => node_id.clone(),
+        _ => backend.place.to_string(),
+    };
     Task {
         name: format!("{}.{place}", service.name),
         id,

@@ -29,6 +29,8 @@ pub enum Condition {
     Recovering(u8),
     /// Its task is an [outlier](crate::outlier).
     Ejected,
+    /// It is an external backend with weight 0. Only the routes say this.
+    Standby,
     /// Its task fails its readiness check.
     NotReady,
     /// Its task is of an update, and has never passed that check. Only the routes say this.
@@ -56,7 +58,7 @@ pub enum Unhealthy {
     #[error("it reaches fewer than half of the nodes, and no task of some published service")]
     Isolated,
     /// Other nodes know of changes that it has missed.
-    #[error("it has no manager, and other nodes have newer routes")]
+    #[error("it is disconnected from the managers, and other nodes have newer routes")]
     Stale,
 }
 

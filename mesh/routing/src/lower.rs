@@ -8,8 +8,9 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 pub use shoal_api::FloatingReport;
+pub use shoal_api::external::Server;
 use shoal_datapath::abi::{Mac, Slot};
-pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT};
+pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT};
 pub use shoal_datapath::respond::{probe, staleness};
 pub use shoal_datapath::trace::{Event, Filter};
 pub use shoal_datapath::tunnel::path_test;
@@ -134,7 +135,25 @@ pub trait Lower: Send + 'static {
         netns: BorrowedFd<'_>,
     ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send;
 
-    /// Removes the interfaces of a task, even if its namespace is gone.
+    /// Gives a forwarder one of its networks: what is delivered to it goes to `server`.
+    ///
+    /// # Errors
+    /// A table could not be written.
+    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), Self::Error> {
+        let _ = (link, server);
+        Ok(())
+    }
+
+    /// Forgets a forwarder's UDP sessions, so that their next datagrams are balanced again.
+    ///
+    /// # Errors
+    /// The flow table cannot be read.
+    fn end_sessions(&mut self, task_id: &str) -> Result<(), Self::Error> {
+        let _ = task_id;
+        Ok(())
+    }
+
+    /// Removes the interfaces of a task, even if its namespace is gone, or a forwarder.
     ///
     /// * `kept` - the numbers of those that stay.
     fn detach(

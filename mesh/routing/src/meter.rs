@@ -33,10 +33,22 @@ pub struct Occupancy {
     pub snat_ports: Fill,
 }
 
+/// What a forwarder has in place of a network namespace's counters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Forwarded {
+    /// Bytes of requests, then of responses.
+    pub bytes: [u64; 2],
+    /// Connections that were counted as accepted, and have timed out since.
+    pub vanished: u64,
+}
+
 /// One node's counters. What cannot be read is `None`.
 pub trait Meter: Debug + Send + Sync {
     /// The connections of a task on one of its networks, since it was attached.
     fn connections(&self, task: TaskKey) -> Option<Connections>;
+
+    /// The same for the traffic of a forwarder.
+    fn forwarded(&self, task: TaskKey) -> Option<Forwarded>;
 
     /// What clients have sent to a ring through this node.
     fn ingress(&self, ring: u16) -> Option<Counter>;

@@ -5,15 +5,15 @@
 //! with an error, such as an invalid address, is left out of the plan and listed in
 //! [`State::problems`]. All others are planned.
 //!
-//! A service has frontends only while it has backends. Without frontends, the host's network stack
-//! refuses connections to the port, so a client need not wait for a timeout. If all backends of a
+//! A service has frontends only while it has backends. Without frontends, connections to the port
+//! are refused, so a client need not wait for a timeout. If all backends of a
 //! service drain, they still get new connections until they are gone.
 //!
 //! The node's own [`LocalView`] takes further backends out of the rings. If it leaves a service
 //! none, the service's frontends and virtual IPs refuse new connections.
 //!
 //! A port in host mode is a frontend on the task's own node only. It names the task instead of a
-//! ring, except at [floating IPs](floating_ports).
+//! ring, except at floating IPs.
 //!
 //! On overlay networks, a service's virtual IP has a ring, and a task's address names the
 //! task. For a while after a task has ended, its address leads to the ring.
@@ -47,6 +47,7 @@ use crate::ring::Member;
 
 mod digest;
 mod encryption;
+mod external;
 mod floating;
 mod floating_ports;
 mod former;
@@ -94,7 +95,7 @@ pub struct Plan {
     pub denied: Denied,
     /// Rate limits by service number.
     pub limits: BTreeMap<u16, Limit>,
-    /// By [`ring_key`](shoal_datapath::abi::ring_key). Shared, because most rings stay the same
+    /// By [`ring_key`]. Shared, because most rings stay the same
     /// from plan to plan.
     pub rings: BTreeMap<u32, Arc<Vec<Slot>>>,
     /// By backend number.
@@ -113,7 +114,7 @@ pub struct Plan {
 
 /// Changes are missing, so the node must open a new session and get the complete set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("assignments apply to index {applies_to}, but index {held} is held")]
+#[error("assignments apply to index {applies_to}, but this node is at index {held}")]
 pub struct Gap {
     /// Index of the assignments that the node has.
     pub held: u64,
@@ -302,6 +303,16 @@ impl State {
         self.backends.values()
     }
 
+    /// The services that have a ring on the ingress network.
+    pub fn services(&self) -> impl Iterator<Item = &RouteService> {
+        self.services.values()
+    }
+
+    /// The virtual IPs of all services.
+    pub fn virtual_ips(&self) -> impl Iterator<Item = &RouteVirtualIp> {
+        self.virtual_ips.values()
+    }
+
     /// The names on the overlay networks, as of the last assignments. Cheap to clone.
     #[must_use]
     pub fn names(&self) -> &Names {
@@ -475,10 +486,11 @@ impl State {
             };
             let Some(node) = u16::try_from(backend.node).ok().filter(|n| nodes.contains_key(n))
             else {
-                self.problems.push(Problem::NodeUnknown {
+                // A node that is down is left out once another has its address.
+                self.problems.extend((!outages::is_down(backend)).then(|| Problem::NodeUnknown {
                     task_id: backend.task_id.clone(),
                     node: backend.node,
-                });
+                }));
                 continue;
             };
             // A service with an invalid number gets no frontends, and `plan_frontends` reports it.

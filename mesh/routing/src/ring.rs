@@ -2,14 +2,14 @@
 //!
 //! All nodes compute the same owners from the same backends, so a client keeps its backend even if
 //! its packets arrive at another node. Only a slow start depends on a slot's past.
-//! [`shares`] assigns the slots of replicated services, whose places are numbered from 1 on.
-//! [`maglev`] assigns those of other services, whose places have arbitrary numbers.
+//! `shares` assigns the slots of replicated services, whose places are numbered from 1 on.
+//! `maglev` assigns those of other services, whose places have arbitrary numbers.
 //!
 //! Slots belong to places, not to backends: a task and its replacement have the same place, so the
 //! replacement gets exactly the old task's slots. A slot also names up to two previous owners that
 //! still exist, as hints for the datapath's search. No connection depends on them.
 //!
-//! A service's [`Policy`] moves slots on from there.
+//! A service's [`Policy`] moves slots on from there, also to its `external` backends.
 //!
 //! A ring has one of two sizes, which depends on the number of places only. In the larger one, each
 //! slot of the smaller one is divided into parts, and the places get them in the same order. So
@@ -22,6 +22,7 @@ use shoal_api::BackendState::{self, Active, Draining};
 use shoal_datapath::abi::{PARTS, PREVIOUS_OWNERS, RING_SIZE, Slot};
 
 mod age;
+mod external;
 mod hash;
 mod maglev;
 mod policy;
@@ -30,6 +31,7 @@ mod vacancies;
 
 pub use age::is_later;
 pub(crate) use age::oldest;
+pub use external::ExternalShare;
 pub use hash::mix;
 pub use policy::Policy;
 use policy::Rules;
@@ -68,6 +70,35 @@ pub struct Member {
 /// place.
 #[must_use]
 pub fn next(
+    before: Option<&[Slot]>,
+    members: &[Member],
+    places: u64,
+    policy: &Policy,
+    seed: u64,
+) -> Vec<Slot> {
+    if policy.forwarders.is_empty() {
+        return of_tasks(before, members, places, policy, seed);
+    }
+    let mut tasks = members.to_vec();
+    tasks.retain(|member| !policy.forwarders.contains(&member.number));
+    let ring = of_tasks(before, &tasks, places, policy, seed);
+    let weight = holders(&tasks, Active).values().map(|task| policy.warm_weight(*task)).sum();
+    let (owners, before) =
+        (external::owners(&ring, weight, &policy.external, seed), before.unwrap_or_default());
+    let running = members.iter().filter(|member| matches!(member.state, Active | Draining));
+    let known: BTreeSet<u32> = running.map(|member| member.number).collect();
+    let with_hints = |(index, slot): (usize, &Slot)| {
+        let before = before[same_hashes(index, owners.len(), before.len())].iter();
+        let former =
+            before.clone().map(|it| it.backend()).chain(before.flat_map(|it| it.previous_owners()));
+        let hints = former.filter(|number| *number != slot.backend() && known.contains(number));
+        Slot::new(slot.backend(), first_distinct(hints)).with(slot.0 & Slot::FALLBACK)
+    };
+    owners.iter().enumerate().map(with_hints).collect()
+}
+
+/// [`next`] without external backends.
+fn of_tasks(
     before: Option<&[Slot]>,
     members: &[Member],
     places: u64,

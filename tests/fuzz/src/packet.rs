@@ -22,7 +22,7 @@ static WAYS: LazyLock<Vec<Case>> = LazyLock::new(|| {
 });
 
 thread_local! {
-    /// A case costs half a megabyte of rings, so one is used again and again.
+    /// A case has many tables to copy, so one is used again and again.
     static CASE: RefCell<Option<(usize, Case)>> = const { RefCell::new(None) };
 }
 

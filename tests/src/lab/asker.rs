@@ -3,7 +3,7 @@
 //! Several lanes per host ask in turn, so that one request that waits for its timeout does not
 //! hide what happens meanwhile. Every other one asks by IPv6.
 
-use std::net::{SocketAddr, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
+use super::floating::FLOATING;
 use super::http::{self, Answer};
 use super::{CLIENT, Lab};
 
@@ -57,17 +58,40 @@ impl Asker {
         Self::start_with(lab, hosts, port, (every, lanes), RETRY_TIMEOUT)
     }
 
+    /// As [`Self::start`], for the floating IPs.
+    pub fn floating(lab: &Lab, port: u16, every: Duration) -> Self {
+        let lanes = u32::try_from(TIMEOUT.as_millis() / every.as_millis()).unwrap_or(LANES);
+        Self::start_at(
+            lab,
+            vec![("floating".into(), FLOATING.into())],
+            port,
+            (every, lanes),
+            TIMEOUT,
+        )
+    }
+
     fn start_with(
         lab: &Lab,
         hosts: &[String],
+        port: u16,
+        pace: (Duration, u32),
+        timeout: Duration,
+    ) -> Self {
+        let targets = hosts.iter().map(|host| (host.clone(), lab.public_addrs(host))).collect();
+        Self::start_at(lab, targets, port, pace, timeout)
+    }
+
+    fn start_at(
+        lab: &Lab,
+        targets: Vec<(String, Vec<IpAddr>)>,
         port: u16,
         (every, count): (Duration, u32),
         timeout: Duration,
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let mut lanes = Vec::new();
-        for host in hosts {
-            for (lane, address) in (0..count).zip(lab.public_addrs(host).into_iter().cycle()) {
+        for (host, addresses) in targets {
+            for (lane, address) in (0..count).zip(addresses.into_iter().cycle()) {
                 let addr = SocketAddr::new(address, port);
                 let (host, stop) = (host.clone(), Arc::clone(&stop));
                 let netns = lab.netns(CLIENT);

@@ -32,11 +32,12 @@ const CONTAINERD: &str = "exec/containerd/containerd.pid";
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Enters cgroup `$1`, gives containerd's global directory a place in `$2`, calls the host `$3`,
-/// and becomes the rest.
+/// and becomes the rest. A file `subids` in `$2` has the ranges for `--userns-remap`.
 const BEGIN: &str = "[ -z \"$1\" ] || echo $$ >\"$1\"; \
     for name in containerd docker; do \
     mkdir -p \"$2/run/$name\" \"/run/$name\" && mount --bind \"$2/run/$name\" \"/run/$name\"; \
-    done; hostname \"$3\"; shift 3; exec setsid \"$@\"";
+    done; [ ! -e \"$2/subids\" ] || for name in subuid subgid; do \
+    mount --bind \"$2/subids\" /etc/$name; done; hostname \"$3\"; shift 3; exec setsid \"$@\"";
 
 impl Lab {
     /// Whether each host has an engine that runs its tasks, as `SHOAL_RUNTIME=docker` has the lab

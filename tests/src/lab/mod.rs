@@ -29,6 +29,7 @@ mod form;
 mod hosts;
 pub mod http;
 pub mod netns;
+mod nginx;
 pub mod ping;
 pub mod plain;
 mod power;

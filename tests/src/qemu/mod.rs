@@ -5,6 +5,7 @@
 //! CPU by KVM, guests have that; elsewhere, as on most machines that are virtual themselves,
 //! QEMU emulates one. So a guest's clock says nothing about the code that it runs.
 
+pub mod arm64;
 mod initramfs;
 
 use std::fs::File;

@@ -16,6 +16,7 @@ pub mod bypass;
 pub mod cases;
 pub mod clients;
 pub mod connections;
+pub mod external;
 pub mod flow_maps;
 pub mod host;
 pub mod kernel;
@@ -137,6 +138,8 @@ pub struct Outcome {
     pub searches: search::Searches,
     /// Tags, hints and paths.
     pub bypass: bypass::Tables,
+    /// Forwarders and bindings.
+    pub external: external::Tables,
 }
 
 impl Case {
@@ -170,6 +173,7 @@ impl Case {
             kept: BTreeMap::new(),
             searches: search::Searches::default(),
             bypass: bypass::Tables::default(),
+            external: external::Tables::default(),
         };
         Self { name, hook, packet, context: Context::default(), world, expected, sought: None }
     }
@@ -185,6 +189,7 @@ impl Case {
         self.expected.snat = self.world.snat.clone();
         self.expected.snat_ports = self.world.snat_ports.clone();
         self.expected.bypass = self.world.bypass.clone();
+        self.expected.external = self.world.external.clone();
         self.expected.marks = self.world.marks.clone();
         self
     }
@@ -466,6 +471,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.bypass != got.bypass {
             writeln!(f, "  {:x?}, not {:x?}", got.bypass, want.bypass)?;
+        }
+        if want.external != got.external {
+            writeln!(f, "  {:?},\n  not {:?}", got.external, want.external)?;
         }
         if want.packet != got.packet {
             writeln!(f, "  {} bytes, {} expected", got.packet.len(), want.packet.len())?;

@@ -6,14 +6,12 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use shoal_datapath::abi::{
-    Address, Flow, FlowKey, FragmentKey, Slot, SnatEntry, SnatFlow, SnatKey,
-};
+use shoal_datapath::abi::{Address, Flow, FlowKey, FragmentKey, SnatEntry, SnatFlow, SnatKey};
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::{PortProbe, hash};
 
 use super::packet::checksum;
-use super::world::{VXLAN_PORT, beside};
+use super::world::{Slots, VXLAN_PORT, beside};
 use super::{Case, Hook};
 
 /// Longer packets are about the path's MTU, which 20 bytes more may not fit.
@@ -23,7 +21,7 @@ const LONGEST: usize = 1400;
 pub fn of(case: &Case) -> Option<Case> {
     let mut twin = case.clone();
     // Where a ring's slots differ, the case is about the client's hash.
-    let is_even = |ring: &Vec<Slot>| ring.iter().all(|slot| *slot == ring[0]);
+    let is_even = |ring: &Slots| ring.iter().all(|slot| *slot == ring[0]);
     let is_at_uplink = matches!(case.hook, Hook::IngressXdp | Hook::IngressTc);
     let is_long = is_at_uplink && case.packet.len() > LONGEST;
     // Whom a task knows by another port, it knows by yet another one with IPv6.

@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{Arc, LazyLock};
 
 use shoal_datapath::abi::{
     ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, AddressLink, BIG_RING_SIZE, Backend, Client,
@@ -149,6 +150,21 @@ pub const REMOTE_RING: u16 = 21;
 /// The entries of `OTHER_MACS` that the three nodes can have.
 pub const OTHER_MACS: std::ops::Range<u32> = 0..4 * OTHER_MAC_WAYS;
 
+/// A ring. Cases share them, because thousands of copies would exceed a guest's memory.
+pub type Slots = Arc<[Slot]>;
+
+static RINGS: LazyLock<BTreeMap<u16, Slots>> = LazyLock::new(|| {
+    let ring = |backend, size| Slots::from(vec![Slot::new(backend, [0; 2]); size]);
+    BTreeMap::from([
+        (REMOTE_SERVICE, ring(REMOTE_BACKEND, RING_SIZE)),
+        (LOCAL_SERVICE, ring(LOCAL_BACKEND, RING_SIZE)),
+        (EMPTY_SERVICE, ring(0, RING_SIZE)),
+        (BIG_SERVICE, ring(REMOTE_BACKEND, BIG_RING_SIZE)),
+        (LOCAL_RING, ring(LOCAL_PEER_BACKEND, RING_SIZE)),
+        (REMOTE_RING, ring(REMOTE_PEER_BACKEND, RING_SIZE)),
+    ])
+});
+
 /// What all tables hold.
 #[derive(Clone, Debug)]
 pub struct World {
@@ -177,15 +193,17 @@ pub struct World {
     /// Floating IPs, with their flags.
     pub floating: BTreeMap<IpAddr, u32>,
     /// Rings by service.
-    pub rings: BTreeMap<u16, Vec<Slot>>,
+    pub rings: BTreeMap<u16, Slots>,
     /// Local rings by service. The kernel keeps those of earlier cases.
-    pub local_rings: BTreeMap<u16, Vec<Slot>>,
+    pub local_rings: BTreeMap<u16, Slots>,
     /// Which local tasks keep the client.
     pub kept: super::clients::Kept,
     /// Pins, notes and budgets.
     pub searches: super::search::Searches,
     /// Tags, hints and paths.
     pub bypass: super::bypass::Tables,
+    /// Forwarders and bindings.
+    pub external: super::external::Tables,
     /// The second of the node's clock. In the kernel it is always [`NOW`].
     pub now: u32,
     /// Backends by number.
@@ -285,7 +303,6 @@ impl World {
             (2, node(THERE, THERE_MAC, INTERFACE)),
             (3, node(THIRD, [0x02, 0, 0, 0x88, 0, 3], INTERFACE)),
         ]);
-        let slot = |backend| Slot::new(backend, [0; 2]);
         Self {
             config: Config {
                 overruled: [0; 2],
@@ -334,15 +351,9 @@ impl World {
             kept: BTreeMap::new(),
             searches: <_>::default(),
             bypass: <_>::default(),
+            external: <_>::default(),
             now: NOW,
-            rings: BTreeMap::from([
-                (REMOTE_SERVICE, vec![slot(REMOTE_BACKEND); RING_SIZE]),
-                (LOCAL_SERVICE, vec![slot(LOCAL_BACKEND); RING_SIZE]),
-                (EMPTY_SERVICE, vec![slot(0); RING_SIZE]),
-                (BIG_SERVICE, vec![slot(REMOTE_BACKEND); BIG_RING_SIZE]),
-                (LOCAL_RING, vec![slot(LOCAL_PEER_BACKEND); RING_SIZE]),
-                (REMOTE_RING, vec![slot(REMOTE_PEER_BACKEND); RING_SIZE]),
-            ]),
+            rings: RINGS.clone(),
             backends: BTreeMap::from([
                 (REMOTE_BACKEND, backend([10, 0, 0, 7], REMOTE_MAC, 2, REMOTE_SERVICE)),
                 (LOCAL_BACKEND, backend(TASK.octets(), TASK_MAC, 1, LOCAL_SERVICE)),
@@ -404,6 +415,7 @@ impl World {
             kept: BTreeMap::new(),
             searches: <_>::default(),
             bypass: <_>::default(),
+            external: <_>::default(),
             now: NOW,
             rings: BTreeMap::new(),
             backends: BTreeMap::new(),
@@ -463,13 +475,13 @@ impl World {
     }
 
     /// The ring of a key.
-    pub fn ring(&self, key: u32) -> Option<&Vec<Slot>> {
+    pub fn ring(&self, key: u32) -> Option<&Slots> {
         let rings = if key >> 16 == 0 { &self.rings } else { &self.local_rings };
         rings.get(&u16::try_from(key & 0xffff).ok()?)
     }
 
     /// The rings by their keys.
-    pub fn all_rings(&self) -> BTreeMap<u32, &Vec<Slot>> {
+    pub fn all_rings(&self) -> BTreeMap<u32, &Slots> {
         let common = self.rings.iter().map(|(service, ring)| (ring_key(*service, false), ring));
         let local = self.local_rings.iter().map(|(service, ring)| (ring_key(*service, true), ring));
         common.chain(local).collect()
@@ -477,7 +489,7 @@ impl World {
 
     /// Gives a service's slots a backend and previous owners.
     pub fn fill(&mut self, service: u16, backend: u32, previous_owners: [u32; 2]) {
-        self.rings.insert(service, vec![Slot::new(backend, previous_owners); RING_SIZE]);
+        self.rings.insert(service, vec![Slot::new(backend, previous_owners); RING_SIZE].into());
     }
 }
 

@@ -17,6 +17,27 @@ fn a_mounted_socket_serves_through_restarts_and_a_read_only_one_changes_nothing(
     check(&cluster, cluster.lab.image_of_tools());
 }
 
+#[test]
+fn a_read_only_mount_of_run_has_the_socket_and_changes_nothing_on_the_host() {
+    needs_root!();
+    let mut cluster = Cluster::hosts("sr", 1);
+    cluster.lab.set("SHOAL_RUNTIME", "native");
+    cluster.must(cluster.lab.form());
+    let start = "mkdir -p run/directory; echo old >run/file; ln -s file run/link
+        shoal service create -q --update-monitor 0s --name agent \
+            --mount type=bind,src=/var/run,dst=/implied,ro --mount type=bind,src=$PWD/run,dst=/var/run,ro \
+            --mount type=bind,src=/run/docker.sock,dst=/var/run/docker.sock rootfs:/ sleep 1d
+        echo new >run/directory/later";
+    let check = r#"inside() { shoal task exec agent.1 "$@"; }
+        for it in implied run; do soon prints agent inside curl --unix-socket /$it/docker.sock api/services; done
+        prints $'old\nnew' inside cat /run/link /run/directory/later
+        for it in added file directory/added; do fails Read-only inside touch /run/$it; done
+        test ! -e run/docker.sock"#;
+    cluster.script("n1", &[], &format!("{start}\n{check}"));
+    cluster.must(cluster.lab.kill("n1").and_then(|()| cluster.lab.start("n1")));
+    cluster.script("n1", &[], check);
+}
+
 /// The same for both runtimes.
 pub fn check(cluster: &Cluster, image: &str) {
     let lab = &cluster.lab;

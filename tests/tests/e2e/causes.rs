@@ -57,9 +57,10 @@ fn a_node_whose_disk_is_full_says_so_and_gets_no_tasks_until_it_has_room() {
     let full = std::io::copy(&mut std::io::repeat(7), &mut File::create(&fill).unwrap());
     assert_eq!(full.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
     shows(&cluster, "n1", "its disk is full", &[]);
+    crate::doctor::names_first(&cluster, "n1", "", "its disk is full");
     let found = cluster.must(cluster.lab.shoal_output("n1", &["network", "doctor"]));
     let found = String::from_utf8(found.stdout).unwrap();
-    assert!(found.contains("gets no new tasks: its disk is full"), "{found}");
+    assert!(found.contains("is unschedulable: its disk is full"), "{found}");
 
     cluster.create("new", 3, "8602:80", &[]);
     assert_eq!(nodes_of("new"), "n1 \n".repeat(3));
@@ -99,7 +100,7 @@ fn a_command_says_that_it_waits_for_a_daemon_that_does_not_answer_yet() {
         command.arg("info").stderr(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let mut said = String::new();
     BufReader::new(waits.stderr.take().unwrap()).read_line(&mut said).unwrap();
-    assert!(said.contains("does not answer yet: it may be starting. Waiting for it."), "{said}");
+    assert!(said.contains("does not respond yet: it may be starting. Waiting for it."), "{said}");
     kill(daemon, Signal::SIGCONT).unwrap();
     let output = waits.wait_with_output().unwrap();
     assert!(output.status.success() && !output.stdout.is_empty(), "{output:?}");

@@ -45,9 +45,43 @@ fn doctor_warns_of_an_engine_without_live_restore() {
 }
 
 #[test]
+fn a_remapped_user_reads_its_private_secret() {
+    needs_root!();
+    let cluster = Cluster::hosts("dun", 1);
+    let (lab, directory) = (&cluster.lab, cluster.lab.host_dir("n1").join("docker"));
+    let ranges = directory.join("subids");
+    std::fs::create_dir_all(&directory).unwrap();
+    std::fs::write(&ranges, "daemon:200000:65536\n").unwrap();
+    cluster.must(lab.start_engine("n1", &["--userns-remap=daemon"]));
+    cluster.must(lab.import_image("n1").and_then(|()| lab.form()));
+    cluster.shoal(&["secret", "create", "key", ranges.to_str().unwrap()]);
+    let create = "service create -d --name app --user 7 --secret src=key,uid=7,gid=8,mode=0400";
+    let script = "cd /run/secrets; echo $(stat -c %u:%g key; cat key /proc/self/uid_map); sleep 99";
+    cluster.shoal(&Vec::from_iter(create.split(' ').chain([IMAGE, "sh", "-c", script])));
+    cluster.wait("the task to print its secret", 40, || {
+        let tasks = lab.shoal("n1", &["service", "ps", "--no-trunc", "app"])?;
+        let log = lab.shoal("n1", &["service", "logs", "app"])?;
+        ensure!(log.contains("7:8 daemon:200000:65536 0 200000 65536"), "{log}{tasks}");
+        Ok(())
+    });
+}
+
+#[test]
 fn containers_keep_their_api_socket_through_restarts_of_the_daemon() {
     needs_root!();
     crate::api_socket::check(&cluster("do", 1, 1), IMAGE);
+}
+
+#[test]
+fn files_are_copied_into_a_container_and_out_of_it() {
+    needs_root!();
+    crate::copy::check(&cluster("dcp", 1, 1), IMAGE);
+}
+
+#[test]
+fn a_container_on_an_overlay_has_ports_and_networks_of_its_engine() {
+    needs_root!();
+    crate::engine_api::compose::check("dm", false);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Debian's own `docker` command against a daemon: a cluster from its beginning to its end.
 
 mod clients;
+pub mod compose;
 mod limits;
 mod mask;
 mod moved;
@@ -24,6 +25,11 @@ use tar::EntryType;
 
 /// Debian's command. Newer ones take no directory of a node for an image of a stack.
 pub const DOCKER: &str = "/usr/bin/docker";
+
+/// The CLI under test: the suite `clients` puts the newest one first in `PATH`.
+fn client() -> &'static str {
+    if std::env::var_os("SHOAL_NEWEST_CLIENTS").is_some() { "docker" } else { DOCKER }
+}
 
 /// A directory with these packages for Python; the first run fetches them.
 fn from_pypi(packages: &[&str]) -> Result<PathBuf> {
@@ -52,7 +58,7 @@ fn archive(cluster: &Cluster) -> String {
 }
 
 /// Gives a host's daemon the image, unless its engine has it already.
-fn image(cluster: &Cluster, host: &str) -> String {
+pub fn image(cluster: &Cluster, host: &str) -> String {
     if !cluster.lab.has_engines() {
         let load = ["image", "load", "--input", &archive(cluster)];
         cluster.must(cluster.lab.shoal(host, &load));
@@ -72,7 +78,7 @@ struct Docker<'a> {
 
 impl Docker<'_> {
     fn output(&self, args: &[&str], input: &str) -> Result<Output> {
-        let mut command = self.cluster.lab.command("n1", DOCKER);
+        let mut command = self.cluster.lab.command("n1", client());
         command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn()?;
         child.stdin.take().unwrap().write_all(input.as_bytes())?;
@@ -226,14 +232,15 @@ fn services(docker: &Docker<'_>) {
 
 fn stack(docker: &Docker<'_>) {
     let cluster = docker.cluster;
-    let (image, binary) = cluster.must(cluster.lab.image());
+    let image = image(cluster, "n1");
     let file = cluster.lab.host_dir("n1").join("stack.yml");
     let text = format!(
         "version: '3.8'
 services:
   web:
     image: '{image}'
-    command: ['{binary}', responder, --port, '80']
+    command: [/bin/busybox, httpd, -f, -p, '80']
+    stop_signal: SIGKILL
     ports: ['8081:80']
     configs: [motd]
     deploy:

@@ -144,6 +144,16 @@ fn nodes_pull_from_a_closed_registry_with_the_login_of_dockers_client() {
     assert!(inspected.contains("10.88.0.100:5001/web:1@sha256:"), "{inspected}");
     assert!(!inspected.to_lowercase().contains("auth"), "{inspected}");
 
+    let by_digest = inspected.split('"').find(|it| it.contains("web:1@sha256:")).unwrap();
+    let mut create = Command::new(cluster.lab.binary());
+    create.env("DOCKER_CONFIG", cluster.lab.dir()).arg("--socket").arg(cluster.lab.socket("n1"));
+    create.args(["service", "create", "-d", "--with-registry-auth", "--name", "pinned"]);
+    create.args(["--replicas", "0", by_digest]);
+    cluster.must(checked("shoal service create", &create.output().unwrap()));
+    let pinned = cluster.shoal(&["service", "inspect", "pinned"]);
+    assert!(pinned.contains(by_digest) && pinned.contains(r#""OS": "linux""#), "{pinned}");
+    cluster.shoal(&["service", "rm", "pinned"]);
+
     // As build servers hand a login on.
     let pull = |login: &str| {
         let mut pull = Command::new(cluster.lab.binary());
@@ -272,9 +282,9 @@ fn an_archive_is_loaded_on_every_node_that_is_up() {
     }
     std::fs::write(&file, "no archive").unwrap();
     let refused = cluster.lab.shoal("n1", &load).unwrap_err().to_string();
-    assert!(refused.contains("3 of 3 nodes have not got the images"), "{refused}");
+    assert!(refused.contains("3 of 3 nodes did not receive the images"), "{refused}");
     std::fs::write(&file, image("two")).unwrap();
     cluster.must(cluster.lab.kill("n3"));
     let refused = cluster.lab.shoal("n1", &load).unwrap_err().to_string();
-    assert!(refused.contains("1 of 3 nodes have not got the images: n3"), "{refused}");
+    assert!(refused.contains("1 of 3 nodes did not receive the images: n3"), "{refused}");
 }

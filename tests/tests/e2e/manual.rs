@@ -191,6 +191,20 @@ fn a_task_is_checked_and_drained_as_its_page_says() {
 }
 
 #[test]
+fn haproxy_and_keepalived_are_replaced_as_their_page_says() {
+    needs_root!();
+    let text = fs::read_to_string(root().join("docs").join("external-backends.md")).unwrap();
+    let mut cluster = Cluster::hosts("mex", 5);
+    let _mirror = mirror_for(&mut cluster, &text);
+    let _servers = ["n3", "n4", "n5"].map(|host| cluster.must(cluster.lab.nginx(host, 8080)));
+    ["n1", "n2"].iter().for_each(|host| cluster.must(cluster.lab.start(host)));
+    let printed = run(&cluster, "external-backends.md", &text);
+    for part in [r#"{"task":"n"#, "(3/3 external)", "(drained)"] {
+        assert!(printed.contains(part), "it did not print {part:?}:\n{printed}");
+    }
+}
+
+#[test]
 fn clients_are_filtered_as_their_page_says() {
     follow_and_expect("mfi", &["no answer", "2001:db8:bad::/48"], "filtering.md");
 }

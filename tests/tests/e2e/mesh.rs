@@ -91,8 +91,8 @@ fn a_hosts_firewall_tracks_hardly_any_packets_between_hosts() {
         assert!(tunnels < 20, "{host} tracks {tunnels} flows between hosts");
     }
     // GRO packets are another matter, and the manual says how to exempt them.
-    let limits = std::fs::read_to_string(shoal_tests::root().join("docs/limits.md")).unwrap();
-    let (_, rest) = limits.split_once("exempt them: `nft '").unwrap();
+    let manual = std::fs::read_to_string(shoal_tests::root().join("docs/networking.md")).unwrap();
+    let (_, rest) = manual.split_once("exempt them: `nft '").unwrap();
     let exempt = rest.split('\'').next().unwrap();
     let download = || {
         for host in &hosts {

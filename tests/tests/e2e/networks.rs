@@ -207,7 +207,7 @@ fn the_doctor_names_a_node_that_is_down_and_one_whose_uplink_carries_less() {
         ensure!(output.status.code() == Some(code) && printed.contains(text), "{output:?}");
         Ok(())
     };
-    cluster.must(doctor(0, "holds what the managers say"));
+    cluster.must(doctor(0, "data plane is in sync"));
     cluster.must(cluster.lab.kill("n2"));
     cluster.wait("n2 to be missed", 15, || doctor(1, "is unknown: no heartbeat, but the host"));
     cluster.must(cluster.lab.cut("n2"));
@@ -215,7 +215,7 @@ fn the_doctor_names_a_node_that_is_down_and_one_whose_uplink_carries_less() {
     cluster.must(cluster.lab.heal("n2"));
     cluster.must(cluster.lab.run("n2", &["ip", "link", "set", "eth0", "mtu", "1400"]));
     cluster.must(cluster.lab.start("n2"));
-    cluster.wait("its uplink to be found", 15, || doctor(1, "carries packets of 1400 bytes"));
+    cluster.wait("its uplink to be found", 15, || doctor(1, "MTU is 1400"));
 }
 
 /// Kills a task of `db` again and again, and looks how long it takes from when its node knows of

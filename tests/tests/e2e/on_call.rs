@@ -10,6 +10,8 @@ use anyhow::ensure;
 use shoal_tests::cluster::Cluster;
 use shoal_tests::needs_root;
 
+use crate::doctor::names_first;
+
 const PAGE: &str = include_str!("../../../docs/troubleshooting.md");
 
 /// Command and cause of each row.
@@ -101,7 +103,7 @@ fn the_cause_why_a_service_does_not_serve_is_one_command_away() {
         ("most", "max replicas per node limit exceed"),
         ("crowd", "no address is free in network"),
         ("directory", "bind source path does not exist"),
-        ("local", "but for its own loopback"),
+        ("local", "only on loopback"),
     ];
     for (service, cause) in causes {
         shows(&cluster, "n1", cause, &[("SERVICE", service)]);
@@ -126,10 +128,22 @@ fn the_cause_why_a_service_does_not_serve_is_one_command_away() {
     shows(&cluster, "n1", "does not allow this client", &asked);
     shows(&cluster, "n1", "deny list has this client", &[asked[0], asked[1], ("PORT", "8617")]);
     shows(&cluster, "n1", "a process of the host listens on it", &[]);
+    names_first(&cluster, "n1", "", "a process of the host listens on it");
     drop(listener);
+    cluster.shoal(&["service", "rm", "taken"]);
+    assert!(cluster.shoal(&["service", "ls", "-f", "name=ends"]).contains("crash loop"));
+    // Services are listed by name, so each is first once those before it are gone.
+    let mut causes = [&causes[..], &[("port", "it listens on")]].concat();
+    causes.sort_unstable();
+    for (service, cause) in causes {
+        names_first(&cluster, "n1", "", cause);
+        cluster.shoal(&["service", "rm", service]);
+    }
 
     cluster.shoal(&["service", "update", "--detach", "--args", "false", "update"]);
     shows(&cluster, "n1", "update paused", &[("SERVICE", "update")]);
+    names_first(&cluster, "n1", "", "update paused: update.1 on n1: task: non-zero exit (1)");
+    assert!(cluster.shoal(&["service", "ls"]).contains("update paused"));
     cluster.shoal(&["node", "update", "--availability", "drain", "n1"]);
     create("nowhere", "", &rest);
     shows(&cluster, "n1", "not available for new tasks", &[("SERVICE", "nowhere")]);
@@ -172,17 +186,17 @@ fn the_cause_why_a_node_does_not_help_is_one_command_away() {
     switch(&["nft", firewall]);
     let joined = cluster.must(lab.shoal_output("n4", &["join", "--token", &today, "10.88.0.1"]));
     let said = String::from_utf8(joined.stderr).unwrap();
-    assert!(joined.status.success() && said.contains("no answer to packets for tasks"), "{said}");
+    assert!(joined.status.success() && said.contains("no response to VXLAN probes"), "{said}");
     assert!(said.contains("ufw allow proto udp from NETWORK to any port 4789"), "{said}");
     shows(&cluster, "n1", "port 4789/udp is closed", &[]);
     switch(&["nft", "delete table bridge f"]);
-    shows(&cluster, "n1", "has the same addresses", &[]);
+    shows(&cluster, "n1", "overlaps network", &[]);
 
     // Both ends of the link know of more.
     switch(&["ip", "link", "set", "n3", "mtu", "1400"]);
-    shows(&cluster, "n1", "are lost on the way to", &[]);
+    shows(&cluster, "n1", "are dropped on the path to", &[]);
     switch(&["ip", "link", "set", "n3", "mtu", "1500"]);
-    shows(&cluster, "n1", "its Docker Engine does not answer", &[]);
+    shows(&cluster, "n1", "its Docker Engine does not respond", &[]);
 
     cluster.must(lab.cut("n3"));
     cluster.must(lab.kill("n4"));
@@ -195,13 +209,15 @@ fn the_cause_why_a_node_does_not_help_is_one_command_away() {
     });
     let renewed = cluster.must(lab.shoal_output("n1", &["ca", "--rotate", "--timeout", "1s"]));
     let said = String::from_utf8_lossy(&renewed.stderr);
-    assert!(!renewed.status.success() && said.contains("not done after 1s"), "{said}");
+    assert!(!renewed.status.success() && said.contains("not complete after 1s"), "{said}");
 
     cluster.must(lab.kill("n2"));
     shows(&cluster, "n1", "does not have a leader", &[]);
+    names_first(&cluster, "n1", "", "1 of 2 managers are unreachable: 10.88.0.2:2377");
     cluster.must(lab.start("n2"));
     cluster.wait("a leader", 20, || lab.shoal("n1", &["update", "--autolock=true"]));
     cluster.must(lab.kill("n1"));
     cluster.must(lab.start("n1"));
     shows(&cluster, "n1", "needs to be unlocked", &[]);
+    names_first(&cluster, "n1", "", "needs to be unlocked");
 }

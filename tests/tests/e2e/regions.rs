@@ -41,12 +41,12 @@ fn managers_300_ms_apart_join_write_and_replace_their_leader() {
     cluster.must(write(&cluster, "n2", "large", 400_000));
     assert_eq!(cluster.must(cluster.leader("n3")), "n1", "latency alone deposes nobody");
 
-    let ended = told(&cluster, "n2", "session over");
+    let ended = told(&cluster, "n2", "session closed");
     cluster.must(lab.kill("n1"));
     let killed = Instant::now();
     // The news takes half a round trip. A write that is sent before has no known outcome.
     cluster.wait("n2 to see its connections to n1 end", 10, || {
-        ensure!(told(&cluster, "n2", "session over") > ended, "it has not");
+        ensure!(told(&cluster, "n2", "session closed") > ended, "it has not");
         Ok(())
     });
     // One call: it waits for the election.
@@ -54,7 +54,7 @@ fn managers_300_ms_apart_join_write_and_replace_their_leader() {
     println!("a write was taken {:?} after the leader's death", killed.elapsed());
     let leader = cluster.must(cluster.leader("n3"));
     for host in ["n2", "n3"] {
-        wait_until_told_once(&cluster, host, &format!("{leader} is the leader in place of n1"));
+        wait_until_told_once(&cluster, host, &format!("{leader} is the leader, replacing n1"));
     }
 
     cluster.must(lab.start("n1"));
@@ -70,7 +70,7 @@ fn managers_300_ms_apart_join_write_and_replace_their_leader() {
     let follower = if leader == "n2" { "n3" } else { "n2" };
     cluster.must(lab.kill("n1"));
     cluster.must(lab.kill(&leader));
-    let lost = format!("no quorum, which takes 2 of 3: {follower} does not reach n1, {leader}");
+    let lost = format!("no quorum, which requires 2 of 3: {follower} cannot reach n1, {leader}");
     wait_until_told_once(&cluster, follower, &lost);
     cluster.must(lab.start("n1"));
     wait_until_told_once(&cluster, follower, "the managers have a quorum again");

@@ -1,6 +1,7 @@
 //! Hosts, links, daemons and tasks that fail: traffic leaves them at once, and no healthy task is
 //! stopped for it.
 
+mod clock;
 mod faulty;
 mod health;
 mod outages;

@@ -157,7 +157,7 @@ fn check(cluster: &Cluster, known: &Known) {
             .collect();
         assert!(strangers.is_empty(), "nobody made {strangers:?}");
         let log = std::fs::read_to_string(cluster.lab.log(host)).unwrap_or_default();
-        assert!(!log.contains("damaged"), "{}", cluster.lab.log_tail(host));
+        assert!(!log.contains("corrupt"), "{}", cluster.lab.log_tail(host));
         assert!(!log.contains("panicked"), "{}", cluster.lab.log_tail(host));
     }
 }

@@ -77,8 +77,9 @@ fn a_node_tells_what_it_does_with_packets_and_who_has_to_do_with_them() {
         // Nobody looks any more, so the programs are plain ones again.
         cluster.wait("the traces to end", 10, || {
             let log = std::fs::read_to_string(cluster.lab.log(&host))?;
-            let last = log.lines().rfind(|line| line.contains("programs tell")).unwrap_or_default();
-            ensure!(last.contains("tell nothing any more"), "{last}");
+            let last =
+                log.lines().rfind(|line| line.contains("packet tracing")).unwrap_or_default();
+            ensure!(last.contains("tracing stopped"), "{last}");
             Ok(())
         });
 

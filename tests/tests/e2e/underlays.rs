@@ -191,7 +191,7 @@ fn a_cluster_of_one_works_on_the_loopback_and_lets_no_other_host_join() {
     assert_eq!(cluster.answering("n1", PORT, 2).len(), 1);
     cluster.must(lab.start("n3"));
     let refused = format!("{:#}", lab.join("n3", "worker").unwrap_err());
-    assert!(refused.contains("suits only a cluster of one host"), "{refused}");
+    assert!(refused.contains("works only in a single-node cluster"), "{refused}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub fn check(cluster: &Cluster, image: &str) {
     until("the job to unmount", "shoal volume export data -o data.tar");
     sh("shoal service rm fill");
     assert_eq!(sh("tar -xOf data.tar ./a-table"), "rows\n");
-    refused("head -c -512 data.tar | shoal volume import --node n2 data", "ends too early");
+    refused("head -c -512 data.tar | shoal volume import --node n2 data", "is truncated");
 
     // Neither the client's death nor the daemon's leaves a file.
     let staged = format!("find {} -name a-table | grep -q .", lab.host_dir("n2").display());

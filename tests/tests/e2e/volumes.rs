@@ -47,7 +47,7 @@ fn check_usage(cluster: &Cluster, image: &str) {
     let prune = || cluster.lab.run("n1", &[&prune[..], &[socket.to_str().unwrap()]].concat());
     cluster.wait("the job to release its volume", 30, || {
         let refusal = cluster.lab.shoal("n1", &["volume", "rm", "dumps"]).unwrap_err().to_string();
-        ensure!(refusal.contains("service dump names it"), "{refusal}");
+        ensure!(refusal.contains("service dump references it"), "{refusal}");
         Ok(())
     });
     // The job's container would protect the volume from an engine.

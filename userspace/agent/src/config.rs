@@ -8,7 +8,7 @@ use shoal_transport::Credentials;
 use tokio::sync::watch;
 
 use crate::executor::mixed::Runtime;
-use crate::reverse_tunnel::TunnelHandler;
+use crate::leader::reverse_tunnel::TunnelHandler;
 
 /// What an agent needs to know.
 #[derive(Clone, Debug)]

@@ -135,8 +135,7 @@ impl PathStatus {
 
 /// The MTU of the data path's interface; 0 until it is known.
 fn mtu(kernel: &Kernel) -> usize {
-    let of = |pair: &String| pair.strip_prefix("mtu=")?.parse().ok();
-    kernel.report().borrow().dataplane.iter().find_map(of).unwrap_or(0)
+    kernel.report().borrow().mtu().unwrap_or(0) as usize
 }
 
 /// Looks until it is dropped.
@@ -173,7 +172,7 @@ impl DataPath {
                 let both = async { tokio::join!(prober.run(), echoes).0 };
                 looking.spawn(supervise("data-path", both));
             }
-            Some((_, Err(error))) => tracing::warn!(%error, "the data path is not watched"),
+            Some((_, Err(error))) => tracing::warn!(%error, "failed to start data path monitoring"),
         }
         Self { found, _tell: tell, _looking: looking }
     }
@@ -327,8 +326,15 @@ impl Prober {
         self.carries_foreign = carries_foreign;
         let replies = if carries_foreign { "dsr" } else { "tunnel" };
         match self.kernel.probed(carries_foreign).await {
-            Ok(()) => tracing::info!(replies, "the probe has changed the way of replies"),
-            Err(error) => tracing::warn!(%error, replies, "replies change with the next repair"),
+            Ok(()) => {
+                tracing::info!(
+                    replies,
+                    "switched between DSR and tunneled responses after a probe"
+                );
+            }
+            Err(error) => {
+                tracing::warn!(%error, replies, "failed to change the reply mode; retrying at the next resync");
+            }
         }
     }
 
@@ -371,7 +377,7 @@ impl Prober {
     async fn send(&self, probe: Probe, source: IpAddr, to: IpAddr, mtu: usize) {
         let packet = probe.write(source, SocketAddr::new(to, self.own.port()), mtu);
         if let Err(error) = self.socket.send_to(&packet, SocketAddr::new(to, 0)).await {
-            tracing::debug!(%to, %error, "the data path refuses a datagram");
+            tracing::debug!(%to, %error, "failed to send a datagram on the data path");
         }
     }
 

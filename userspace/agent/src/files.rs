@@ -22,7 +22,7 @@ pub fn allow_many() {
     let raised = setrlimit(Resource::RLIMIT_NOFILE, MOST.max(soft), MOST.max(hard))
         .or_else(|_| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
     if let Err(error) = raised {
-        debug!(%error, soft, "the limit of open files stays");
+        debug!(%error, soft, "cannot raise the open file limit");
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
 
-use crate::sock_diag::SockDiag;
+use crate::host::sock_diag::SockDiag;
 
 /// How long a stop is delayed at most: a port scan never completes its handshakes.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,6 +9,7 @@
 //! repaired in turn.
 
 mod bypass;
+mod frontends;
 mod owner;
 mod routes;
 mod saved;
@@ -20,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_api::external::Server;
 use shoal_api::{Assignments, BypassInfo, BypassReport, KernelReport, WireguardInfo};
 use shoal_loops::supervise;
 use shoal_routing::encryption::{TaskPaths, Wireguard};
@@ -30,8 +32,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use self::owner::{Outputs, Owner};
 pub(crate) use self::routes::Routes;
-use crate::conditions::ByTask;
-use crate::layout::ROUTES;
+use crate::host::layout::ROUTES;
+use crate::task_state::conditions::ByTask;
 use crate::traces::{self, TraceItem};
 
 /// Commands that may wait; more senders than that wait themselves.
@@ -118,6 +120,8 @@ type Answer<T> = oneshot::Sender<Result<T, KernelError>>;
 enum Command {
     Assign(Arc<Assignments>, oneshot::Sender<Result<(), Gap>>),
     Attach(TaskLink, OwnedFd, Answer<()>),
+    Forward(TaskLink, Server, Answer<()>),
+    EndSessions(String, Answer<()>),
     Detach(String, Vec<u8>, Answer<()>),
     Probed(bool, Answer<()>),
     LocalBudgets(BTreeMap<String, u32>),
@@ -297,6 +301,16 @@ impl Kernel {
     /// Gives a task one of its networks.
     pub(crate) async fn attach(&self, link: TaskLink, netns: OwnedFd) -> Result<(), KernelError> {
         self.ask(|done| Command::Attach(link, netns, done)).await
+    }
+
+    /// The same for a forwarder.
+    pub(crate) async fn forward(&self, link: TaskLink, server: Server) -> Result<(), KernelError> {
+        self.ask(|done| Command::Forward(link, server, done)).await
+    }
+
+    /// Ends a forwarder's UDP sessions.
+    pub(crate) async fn end_sessions(&self, task_id: String) -> Result<(), KernelError> {
+        self.ask(|done| Command::EndSessions(task_id, done)).await
     }
 
     /// Takes a task's interfaces away, but for those with the numbers in `kept`.

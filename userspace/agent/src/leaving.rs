@@ -11,15 +11,15 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::StartError;
-use crate::disk::TaskFiles;
 use crate::executor::docker::{self, Docker, attached};
 use crate::executor::mixed::{Mixed, Runtime};
 use crate::executor::native::{self, Native};
 use crate::executor::{Controller, Executor, ExecutorError, KILL_TIMEOUT, RunState};
-use crate::host_shutdown;
-use crate::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
+use crate::host::host_shutdown;
+use crate::host::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
 use crate::name_server;
-use crate::observations::now_ns;
+use crate::task_state::disk::TaskFiles;
+use crate::task_state::observations::now_ns;
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -108,10 +108,10 @@ async fn end_each<F: Future<Output = Result<(), ExecutorError>> + Send + 'static
                 match timeout(grace + KILL_TIMEOUT, ending).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => {
-                        tracing::warn!(task.id = %task.id, %error, "the task is not cleaned up");
+                        tracing::warn!(task.id = %task.id, %error, "failed to clean up the task");
                     }
                     Err(_late) => {
-                        tracing::warn!(task.id = %task.id, "the task does not end and stays");
+                        tracing::warn!(task.id = %task.id, "the task did not stop, and is left running");
                     }
                 }
             });
@@ -133,7 +133,7 @@ pub(crate) fn remove_files(state_dir: &Path) {
     for removed in [tasks, attached, logs, managers, routes, starting, ledger] {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(dir = %state_dir.display(), %error, "files of the agent are left");
+                tracing::warn!(dir = %state_dir.display(), %error, "failed to delete the agent's files");
             }
             _ => {}
         }

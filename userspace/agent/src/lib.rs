@@ -7,46 +7,27 @@
 //! and [`name_server::VERB`] to [`name_server::main`], before any thread starts.
 
 mod backoff;
-mod conditions;
 mod config;
 mod data_path;
-mod desired_state;
-mod dial;
-mod disk;
-mod eviction;
 pub mod executor;
 pub mod files;
 mod handshakes;
-mod host_dns;
-mod host_shutdown;
+mod host;
 mod kernel;
-mod layout;
+mod leader;
 mod leaving;
 pub mod logs;
-mod lookup;
-mod managers;
 pub mod name_server;
-mod netns;
 mod network;
-mod notifications;
-mod observations;
-mod obstacle;
 mod peers;
 pub mod priority;
-mod publisher;
 mod readiness;
-mod reporter;
 mod resolver;
-mod reverse_tunnel;
-mod secrets;
-mod session;
-mod sock_diag;
 mod task;
-mod task_access;
+mod task_state;
 mod traces;
 mod traffic;
 mod usage;
-mod volumes;
 mod worker;
 
 use std::io;
@@ -55,6 +36,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+pub use readiness::listeners;
 use shoal_api::template::NodeFacts;
 use shoal_api::{SessionRequest, Standing};
 use shoal_loops::supervise;
@@ -64,42 +46,42 @@ pub use shoal_routing::meter;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::conditions::Conditions;
 pub use crate::config::Config;
 use crate::data_path::DataPath;
 pub use crate::data_path::PathStatus;
-use crate::disk::TaskFiles;
-use crate::eviction::DiskMonitor;
 use crate::executor::Executor;
 pub use crate::executor::docker::attached::{AttachedContainers, PrepareError};
 use crate::executor::docker::{self, Docker};
 use crate::executor::mixed::Mixed;
 pub use crate::executor::mixed::Runtime;
 use crate::executor::native::{self, Native};
-pub use crate::host_dns::resolvers;
-pub use crate::host_shutdown::HostShutdown;
+use crate::host::eviction::DiskMonitor;
+pub use crate::host::host_dns::resolvers;
+pub use crate::host::host_shutdown::HostShutdown;
+use crate::host::layout::{LEDGER, MANAGERS, STARTING, TASKS};
+use crate::host::obstacle::Obstacles;
 use crate::kernel::Setup;
 pub use crate::kernel::{Counters, Health, Kernel, KernelError};
-use crate::layout::{LEDGER, MANAGERS, STARTING, TASKS};
+use crate::leader::managers::Managers;
+use crate::leader::notifications::Notifications;
+use crate::leader::publisher::Publisher;
+use crate::leader::reporter::Reporter;
+use crate::leader::reverse_tunnel::ReverseTunnel;
+pub use crate::leader::reverse_tunnel::TunnelHandler;
+pub use crate::leader::session::hold_session;
+use crate::leader::session::{RestartNotice, Session};
 pub use crate::leaving::{remove_tasks, stop_tasks};
-pub use crate::lookup::{LookupError, RunningTask, own_tasks, running_task};
-use crate::managers::Managers;
 use crate::name_server::NameServer;
-use crate::notifications::Notifications;
-use crate::observations::Observations;
-use crate::obstacle::Obstacles;
 pub use crate::peers::Peers;
 use crate::peers::Wiring;
-use crate::publisher::Publisher;
-use crate::reporter::Reporter;
 #[cfg(feature = "fuzzing")]
 pub use crate::resolver::fuzzing;
-use crate::reverse_tunnel::ReverseTunnel;
-pub use crate::reverse_tunnel::TunnelHandler;
-pub use crate::session::hold_session;
-use crate::session::{RestartNotice, Session};
 use crate::task::Sinks;
-pub use crate::task_access::{AccessError, TaskAccess};
+use crate::task_state::conditions::Conditions;
+use crate::task_state::disk::TaskFiles;
+pub use crate::task_state::lookup::{LookupError, RunningTask, own_tasks, running_task};
+use crate::task_state::observations::Observations;
+pub use crate::task_state::task_access::{AccessError, TaskAccess};
 pub use crate::traces::TraceItem;
 use crate::usage::MeasuredTasks;
 pub use crate::usage::{Figures, FlowFilter, Sampler, ServiceFigures, Total, Totals};
@@ -147,7 +129,7 @@ impl Agent {
     pub fn start<L: Lower>(config: Config, lower: L) -> Result<Self, StartError> {
         let mut config = config;
         let error = |source| StartError { path: config.state_dir.clone(), source };
-        disk::make_private(&config.state_dir).map_err(error)?;
+        task_state::disk::make_private(&config.state_dir).map_err(error)?;
         // As the kernel names it: it is looked for inside the tasks' images.
         config.state_dir = config.state_dir.canonicalize().map_err(error)?;
         // Most starts have none.
@@ -197,7 +179,7 @@ impl Agent {
             let path = path.clone();
             move |source| StartError { path, source }
         };
-        disk::make_private(&config.state_dir).map_err(error(&config.state_dir))?;
+        task_state::disk::make_private(&config.state_dir).map_err(error(&config.state_dir))?;
         let tasks = config.state_dir.join(TASKS);
         let files = TaskFiles::open(tasks.clone()).map_err(error(&tasks))?;
         let file = config.state_dir.join(MANAGERS);

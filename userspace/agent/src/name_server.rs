@@ -106,7 +106,8 @@ impl NameServer {
         pid: u32,
     ) -> io::Result<Registration> {
         static KEYS: AtomicU64 = AtomicU64::new(0);
-        let opened = Sockets::open(&self.tasks_dir.join(&task.id), netns).await;
+        let ip = crate::resolver::address(task.engine_networks());
+        let opened = Sockets::open(&self.tasks_dir.join(&task.id), netns, ip).await;
         if opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
             // That frees the port for the caller's next try.
             let tasks_dir = self.tasks_dir.clone();
@@ -121,6 +122,7 @@ impl NameServer {
             stack: task.stack().to_owned(),
             servers: crate::resolver::servers(task).to_vec(),
             has_process: process.is_some(),
+            is_routed: task.engine_networks() == shoal_api::EngineNetworks::Routed,
         };
         let (process, predecessor) = (process.map(Arc::new), predecessor.map(Arc::new));
         let entry = Entry { scope, sockets: Arc::new(sockets), process, predecessor };
@@ -174,7 +176,7 @@ async fn keep_running(
     while tasks.wait_for(|tasks| !tasks.is_empty()).await.is_ok() {
         let begun = Instant::now();
         if let Err(error) = run(&options, &tasks_dir, &mut tasks, &mut names).await {
-            warn!(%error, "the name server has failed; another is started");
+            warn!(%error, "the DNS server has failed; restarting it");
             if begun.elapsed() > RESTART.1 {
                 backoff.reset();
             }
@@ -222,7 +224,7 @@ async fn spawn(options: &Options, tasks_dir: &Path) -> io::Result<(UnixStream, O
     if let Some(cgroup) = options.cgroup.as_ref().filter(|cgroup| cgroup.exists())
         && let Err(error) = tokio::fs::write(cgroup.join("cgroup.procs"), pid.to_string()).await
     {
-        warn!(%error, "the name server stays in the daemon's cgroup");
+        warn!(%error, "the DNS server stays in the daemon's cgroup");
     }
     if let Some(cgroup) = &options.cgroup {
         raise_weight(cgroup);
@@ -237,15 +239,15 @@ async fn relay_log(mut server: Child) {
         let mut lines = BufReader::new(log).lines();
         while let Ok(Some(line)) = lines.next_line().await {
             match line.strip_prefix("DEBUG ") {
-                Some(line) => debug!(target: "shoal_agent::resolver", "name server: {line}"),
-                None => warn!("name server: {}", line.trim()),
+                Some(line) => debug!(target: "shoal_agent::resolver", "DNS server: {line}"),
+                None => warn!("DNS server: {}", line.trim()),
             }
         }
     }
     if let Ok(status) = server.wait().await
         && !status.success()
     {
-        warn!(%status, "the name server has exited");
+        warn!(%status, "the DNS server has exited");
     }
 }
 

@@ -11,7 +11,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 
 use ipnetwork::{IpNetwork, Ipv6Network};
-use shoal_api::{Attachment, Protocol, Task, single_ports};
+use shoal_api::external::Server;
+use shoal_api::{Attachment, EngineNetworks, Protocol, Task, single_ports};
 use shoal_routing::TaskLink;
 use shoal_routing::keys::parse_mac;
 use shoal_routing::lower::EGRESS_ADDRESS;
@@ -23,12 +24,14 @@ use crate::name_server::{NameServer, Registration};
 const EGRESS_GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
 /// Their prefix.
 const EGRESS_PREFIX: u8 = 29;
+/// Interface numbers that are left to the engine, if a container has networks of its.
+const ENGINE_INTERFACES: u8 = 10;
 
 /// Why a task does not have its networks.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NetworkError {
     /// An attachment has no usable address or MAC.
-    #[error("attachment {address:?} with MAC {mac:?} cannot be used")]
+    #[error("attachment {address:?} with MAC {mac:?} is invalid")]
     Attachment {
         /// The address as given.
         address: String,
@@ -42,7 +45,7 @@ pub(crate) enum NetworkError {
     #[error("the task's network namespace: {0}")]
     Namespace(io::Error),
     /// Nothing can answer its questions for names.
-    #[error("the task's name server: {0}")]
+    #[error("the task's DNS server: {0}")]
     Resolver(io::Error),
 }
 
@@ -69,6 +72,18 @@ pub(crate) async fn attach(
     registered.map(Some).map_err(NetworkError::Resolver)
 }
 
+/// Gives a forwarder its networks.
+pub(crate) async fn forward(
+    kernel: &Kernel,
+    task: &Task,
+    server: Server,
+) -> Result<(), NetworkError> {
+    for attachment in &task.attachments {
+        kernel.forward(task_link(task, attachment, 0)?, server).await?;
+    }
+    Ok(())
+}
+
 /// The VNIs of a task's overlay networks.
 pub(crate) fn overlays(task: &Task) -> Vec<u32> {
     task.attachments.iter().map(|attachment| attachment.vni).filter(|vni| *vni != 0).collect()
@@ -85,7 +100,8 @@ fn interfaces(task: &Task) -> (Vec<u8>, u8) {
         0 => 0,
         ordinal => u8::try_from(ordinal + 1).unwrap_or(u8::MAX),
     };
-    (task.attachments.iter().map(number).collect(), 1)
+    let first = if task.engine_networks() == EngineNetworks::None { 0 } else { ENGINE_INTERFACES };
+    (task.attachments.iter().map(|it| first.saturating_add(number(it))).collect(), first + 1)
 }
 
 /// The links that a task needs, `eth0` first. On a predefined network it has all already.
@@ -97,7 +113,7 @@ fn task_links(task: &Task) -> Result<Vec<TaskLink>, NetworkError> {
     let links = task.attachments.iter().zip(numbers);
     let links = links.map(|(of, interface)| task_link(task, of, interface));
     let mut links = links.collect::<Result<Vec<_>, _>>()?;
-    if !has_egress(task) {
+    if !has_egress(task) || task.engine_networks() == EngineNetworks::Routed {
         return Ok(links);
     }
     match links.iter_mut().find(|link| link.vni == 0) {
@@ -297,7 +313,7 @@ mod tests {
     fn a_damaged_attachment_is_refused_with_its_words() {
         assert_eq!(
             links(&[("10.0.0/24", "02:42:0a:00:00:05", 0)]).unwrap_err().to_string(),
-            "attachment \"10.0.0/24\" with MAC \"02:42:0a:00:00:05\" cannot be used"
+            "attachment \"10.0.0/24\" with MAC \"02:42:0a:00:00:05\" is invalid"
         );
         assert!(links(&[("10.0.0.5/24", "", 0)]).is_err());
     }

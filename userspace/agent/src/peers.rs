@@ -29,9 +29,9 @@ use tokio::sync::watch;
 use self::message::Message;
 pub(crate) use self::surveys::Survey;
 use self::watcher::{Event, Findings, Watcher};
-use crate::conditions::ByTask;
 use crate::data_path::Others;
 use crate::kernel::{Health, Routes};
+use crate::task_state::conditions::ByTask;
 
 /// Datagrams that may wait for the thread. More are dropped, as a network would.
 const QUEUE: usize = 4_096;

@@ -28,7 +28,7 @@ pub(crate) fn raise_weight(shims: &Path) {
     if file.exists()
         && let Err(error) = fs::write(&file, SHIMS_WEIGHT)
     {
-        tracing::warn!(file = %file.display(), %error, "busy tasks may delay DNS responses");
+        tracing::warn!(file = %file.display(), %error, "failed to raise the DNS server's CPU weight; busy tasks may delay DNS responses");
     }
 }
 
@@ -39,7 +39,7 @@ pub fn raise() {
         return;
     }
     if let Err(error) = raise_threads() {
-        debug!(%error, "the daemon has the priority of its tasks");
+        debug!(%error, "cannot raise the daemon's scheduling priority");
         return;
     }
     // Linux may share the CPU among sessions first (sched(7), "The autogroup feature"): then
@@ -48,7 +48,7 @@ pub fn raise() {
     if getsid(None) == Ok(Pid::this())
         && let Err(error) = fs::write("/proc/self/autogroup", OF_DAEMON.to_string())
     {
-        debug!(%error, "the daemon's session has the priority of its tasks'");
+        debug!(%error, "cannot raise the scheduling priority of the daemon's session");
     }
 }
 

@@ -46,14 +46,16 @@ pub(crate) struct Missing {
     port: u32,
     /// Where the task listens for connections instead.
     others: BTreeSet<(IpAddr, u32)>,
+    /// The server is up, but on none of its target ports.
+    pub(crate) is_wrong_port: bool,
 }
 
 impl fmt::Display for Missing {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { port, others } = self;
+        let Self { port, others, .. } = self;
         write!(f, "nothing in the task listens on its published port {port}/tcp")?;
         if others.iter().any(|(address, other)| address.is_loopback() && other == port) {
-            return write!(f, ", but for its own loopback: let it listen on 0.0.0.0");
+            return write!(f, ", only on loopback: bind to 0.0.0.0");
         }
         let others: Vec<_> =
             others.iter().map(|(_, port)| format!("{port}/tcp")).take(NAMED).collect();
@@ -89,8 +91,10 @@ pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
         }
         let deadline = started + listen_timeout(ports, &missing);
         if Instant::now() >= deadline {
+            let others = listeners(pid, Protocol::Tcp);
+            let is_wrong_port = missing.len() == ports.len() && !others.is_empty();
             let port = missing.into_iter().find(is_tcp)?.target_port;
-            return Some(Missing { port, others: listeners(pid) });
+            return Some(Missing { port, others, is_wrong_port });
         }
         let until = deadline.min(Instant::now() + UNCHANGED_FOR);
         loop {
@@ -140,10 +144,7 @@ pub(crate) async fn later(pid: u32, ports: &[PortConfig]) {
 /// Where the tables cannot be read the process is gone: it must not be taken for one that serves,
 /// and its end is told by whoever waits for that.
 fn listens(pid: u32, port: &PortConfig) -> bool {
-    let (tables, state) = match port.protocol() {
-        Protocol::Tcp => (["tcp", "tcp6"], TCP_LISTEN),
-        Protocol::Udp => (["udp", "udp6"], UDP_OPEN),
-    };
+    let (tables, state) = tables(port.protocol());
     // Of a range one is enough: a telephone server opens the others for its calls.
     let targets = port.target_port..port.target_port + port.ports();
     let is_open =
@@ -151,10 +152,19 @@ fn listens(pid: u32, port: &PortConfig) -> bool {
     tables.iter().any(|table| sockets(&read(pid, table), state).any(is_open))
 }
 
-/// All that the process's network namespace listens on for connections.
-fn listeners(pid: u32) -> BTreeSet<(IpAddr, u32)> {
-    let tables = ["tcp", "tcp6"].map(|table| read(pid, table));
-    let found = tables.iter().flat_map(|table| sockets(table, TCP_LISTEN));
+fn tables(protocol: Protocol) -> ([&'static str; 2], &'static str) {
+    match protocol {
+        Protocol::Tcp => (["tcp", "tcp6"], TCP_LISTEN),
+        Protocol::Udp => (["udp", "udp6"], UDP_OPEN),
+    }
+}
+
+/// The addresses and ports on which the process's network namespace listens.
+#[must_use]
+pub fn listeners(pid: u32, protocol: Protocol) -> BTreeSet<(IpAddr, u32)> {
+    let (tables, state) = tables(protocol);
+    let tables = tables.map(|table| read(pid, table));
+    let found = tables.iter().flat_map(|table| sockets(table, state));
     // The task's name server is the node's, not the task's.
     found.filter(|(address, _)| *address != IpAddr::from(NAME_SERVER)).collect()
 }
@@ -290,7 +300,7 @@ mod tests {
     async fn a_server_for_its_own_host_alone_listens_to_nobody() {
         let (_listener, port) = server("127.0.0.1:0");
         assert!(!listens(std::process::id(), &tcp(port)));
-        let there = listeners(std::process::id());
+        let there = listeners(std::process::id(), Protocol::Tcp);
         assert!(there.contains(&(Ipv4Addr::LOCALHOST.into(), port.into())), "{there:?}");
     }
 
@@ -301,12 +311,9 @@ mod tests {
         for (found, said) in [
             (others(&[]), ""),
             (others(&[("0.0.0.0", 80), ("::1", 9000)]), ": it listens on 80/tcp, 9000/tcp"),
-            (
-                others(&[("127.0.0.1", 8080)]),
-                ", but for its own loopback: let it listen on 0.0.0.0",
-            ),
+            (others(&[("127.0.0.1", 8080)]), ", only on loopback: bind to 0.0.0.0"),
         ] {
-            let missing = Missing { port: 8080, others: found };
+            let missing = Missing { is_wrong_port: false, port: 8080, others: found };
             let begin = "nothing in the task listens on its published port 8080/tcp";
             assert_eq!(missing.to_string(), format!("{begin}{said}"));
         }

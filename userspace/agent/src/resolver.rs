@@ -18,11 +18,11 @@ use hickory_server::net::runtime::Time;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
-use shoal_api::Task;
-use shoal_routing::{NAME_SERVER, Names};
+use shoal_api::{EngineNetworks, Task};
+use shoal_routing::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, Names};
 use tokio::sync::{Semaphore, watch};
 
-use crate::host_dns::HostDns;
+use crate::host::host_dns::HostDns;
 
 #[cfg(any(test, feature = "fuzzing"))]
 mod example;
@@ -59,6 +59,8 @@ pub(crate) struct Resolver {
     /// Whom it asks for everything else; the host's servers if there are none.
     servers: Vec<SocketAddr>,
     waiting: Semaphore,
+    /// The task has a default route from its engine, whatever its overlay networks allow.
+    pub(crate) is_routed: bool,
 }
 
 /// Whether a task needs a name server of its own: it is on a network with names, or the host asks
@@ -69,6 +71,11 @@ pub(crate) fn is_needed(task: &Task) -> bool {
     }
     let has_names = task.attachments.iter().any(|attachment| attachment.vni != 0);
     has_names || servers(task).is_empty() && !HostDns::suits_tasks()
+}
+
+/// Where a task finds it. An engine's DNS server forwards the names that it does not know.
+pub(crate) fn address(engine_networks: EngineNetworks) -> Ipv4Addr {
+    if engine_networks == EngineNetworks::None { ADDRESS } else { NAME_SERVER_BEHIND_ENGINE.into() }
 }
 
 /// The servers that its spec names.
@@ -93,6 +100,7 @@ impl Resolver {
             names,
             servers,
             waiting: Semaphore::new(WAITING_MAX),
+            is_routed: false,
         }
     }
 
@@ -125,7 +133,7 @@ impl Resolver {
         let (covered, outside) = {
             let (names, networks) = (self.names.borrow(), self.networks());
             // Without networks there are only external names.
-            let has_outside = networks.is_empty() || names.has_egress(&networks);
+            let has_outside = self.is_routed || networks.is_empty() || names.has_egress(&networks);
             (names.covers(&networks), has_outside)
         };
         let turn =

@@ -5,6 +5,8 @@
 //! of the executor first, so a restarted daemon goes on where the last one was. The network is
 //! there before the command runs and goes after it has ended.
 
+mod forwarder;
+
 use std::convert::Infallible;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
@@ -12,34 +14,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::template::TemplateError;
-use shoal_api::{Obstacle, Predefined, Task, TaskCondition, TaskState, TaskStatus};
+use shoal_api::{ErrorReason, Obstacle, Predefined, Task, TaskCondition, TaskState, TaskStatus};
 use shoal_routing::Condition;
 use shoal_routing::encryption::TaskPaths;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
-use crate::conditions::Conditions;
-use crate::desired_state::{DesiredState, DesiredTask, reached, reconnected};
-use crate::disk::TaskFiles;
-use crate::eviction::{DiskMonitor, DiskPressure, Writer};
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::handshakes;
-use crate::host_shutdown::{self, ShutdownSignal};
+use crate::host::eviction::{DiskMonitor, DiskPressure, Writer};
+use crate::host::host_shutdown::{self, ShutdownSignal};
+use crate::host::obstacle::Obstacles;
 use crate::kernel::{Kernel, KernelError};
+use crate::leader::reporter::Reporter;
 use crate::name_server::{NameServer, Registration};
 use crate::network::{self, NetworkError};
-use crate::observations::{Observations, now_ns};
-use crate::obstacle::Obstacles;
 use crate::peers::Peers;
 use crate::readiness;
-use crate::reporter::Reporter;
 use crate::resolver;
-use crate::secrets::Secrets;
+use crate::task_state::conditions::Conditions;
+use crate::task_state::desired_state::{DesiredState, DesiredTask, reached, reconnected};
+use crate::task_state::disk::TaskFiles;
+use crate::task_state::observations::{Observations, now_ns};
+use crate::task_state::secrets::Secrets;
+use crate::task_state::volumes::{VolumeGuard, Volumes};
 use crate::traffic::{Findings, Monitors};
 use crate::usage::MeasuredTasks;
-use crate::volumes::{VolumeGuard, Volumes};
 
 /// Tries to attach a new task's network before it is given up.
 const ATTACH_TRIES: u32 = 4;
@@ -86,7 +88,7 @@ pub(crate) struct TaskLoop {
 }
 
 /// How a task ends.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct End {
     state: TaskState,
     message: Option<&'static str>,
@@ -94,6 +96,7 @@ struct End {
     exit_code: Option<i32>,
     /// What kept the node from running it.
     obstacle: Obstacle,
+    reason: ErrorReason,
 }
 
 impl TaskLoop {
@@ -108,7 +111,7 @@ impl TaskLoop {
         self.reached(DesiredState::Remove).await;
         self.forget().await;
         if let Err(error) = self.sinks.files.remove(&self.task.id) {
-            tracing::warn!(task.id = %self.task.id, %error, "a removed task's files are left");
+            tracing::warn!(task.id = %self.task.id, %error, "failed to delete a removed task's files");
         }
         self.sinks.reporter.forget(&self.task.id);
         self.sinks.observations.forget(&self.task.id);
@@ -122,7 +125,8 @@ impl TaskLoop {
             if self.status.state() >= TaskState::Starting {
                 self.volume_guard = Some(self.volumes.keep(&self.task, &self.desired));
             }
-            let end = self.live().await;
+            let end =
+                if self.task.is_forwarder() { self.forward().await } else { self.live().await };
             self.sinks.measured.end(&self.task.id);
             self.volume_guard = None;
             self.end(end);
@@ -144,7 +148,7 @@ impl TaskLoop {
             // Whether it can serve was not known yet.
             RunState::Running { pid } => return self.started(pid, true).await,
             RunState::Absent if self.status.state() >= TaskState::Starting => {
-                return End::failed("the task is gone: the host or its shim stopped".into());
+                return End::failed("the task was lost: the host or its shim stopped".into());
             }
             RunState::Absent => false,
             RunState::Created { .. } => true,
@@ -238,6 +242,14 @@ impl TaskLoop {
             }
             std::future::pending::<Infallible>().await
         };
+        let first_failure = std::sync::Once::new();
+        let failing = |err| {
+            first_failure.call_once(|| {
+                self.sinks
+                    .reporter
+                    .report(&self.task.id, TaskStatus { err, ..self.status.clone() });
+            });
+        };
         let serves = async {
             // Only where nothing else tells: Traefik's own service often names a dummy port.
             if health.is_none() && self.task.ports.is_empty() {
@@ -245,7 +257,7 @@ impl TaskLoop {
             }
             let missing = readiness::wait(pid, &self.task.ports).await;
             match &mut health {
-                Some(health) => health.healthy().await.map(|()| missing),
+                Some(health) => health.healthy(failing).await.map(|()| missing),
                 None => Ok(missing),
             }
         };
@@ -260,6 +272,9 @@ impl TaskLoop {
             exit = wait(&mut *self.controller, &self.task.id) => return End::exited(exit),
         };
         let findings = Findings {
+            has_wrong_port: health.is_none()
+                && self.task.readiness().is_none()
+                && missing.as_ref().is_some_and(|it| it.is_wrong_port),
             unopened: missing.map(|missing| missing.to_string()),
             is_unchecked: self.task.readiness().is_some(),
             ..Findings::recall(&self.status)
@@ -344,7 +359,12 @@ impl TaskLoop {
         self.sinks.conditions.observe(&self.task.id, findings.condition());
         let (condition, err) = findings.status();
         if !findings.is_unchecked && condition != TaskCondition::NotReady {
-            self.advance_with(TaskState::Running, "started", self.status.pid, err.clone());
+            self.advance_with(
+                TaskState::Running,
+                "started",
+                self.status.pid,
+                findings.reason().error(&err),
+            );
         }
         if (condition, &err) == (self.status.condition(), &self.status.err) {
             return;
@@ -353,9 +373,16 @@ impl TaskLoop {
         match condition {
             _ if !err.is_empty() => tracing::warn!("task {name}: {err}"),
             TaskCondition::Recovering => tracing::info!("task {name} is readmitted gradually"),
-            _ => tracing::info!("task {name} gets its full share of connections again"),
+            _ => tracing::info!("task {name} is back at full weight"),
         }
-        self.observe(TaskStatus { condition: condition.into(), err, ..self.status.clone() });
+        let closed_port = findings.closed.unwrap_or(0).into();
+        self.observe(TaskStatus {
+            condition: condition.into(),
+            err,
+            closed_port,
+            reason: findings.reason().into(),
+            ..self.status.clone()
+        });
     }
 
     /// No node sends the task new connections any more, but some may be half-open.
@@ -375,7 +402,7 @@ impl TaskLoop {
     async fn stop(&mut self) -> End {
         let id = &self.task.id;
         if let Err(error) = self.controller.shutdown().await {
-            tracing::warn!(task.id = %id, %error, "cannot ask the task to stop");
+            tracing::warn!(task.id = %id, %error, "failed to send the stop signal to the task");
         }
         let grace = self.desired.borrow().grace;
         let exit = match timeout(grace, wait(&mut *self.controller, id)).await {
@@ -410,7 +437,7 @@ impl TaskLoop {
                 None => Ok(Vec::new()),
             };
             let directories = directories.unwrap_or_else(|error| {
-                tracing::warn!(task.id = %id, %error, "nobody knows where the task writes to");
+                tracing::warn!(task.id = %id, %error, "cannot find the task's writable layer");
                 Vec::new()
             });
             eviction.evicted(&id, directories).await
@@ -448,7 +475,7 @@ impl TaskLoop {
             match self.controller.inspect().await {
                 Ok(run_state) => return run_state,
                 Err(error) => {
-                    tracing::warn!(task.id = %self.task.id, %error, "cannot look at the task");
+                    tracing::warn!(task.id = %self.task.id, %error, "failed to inspect the task");
                     sleep(backoff.next_delay()).await;
                 }
             }
@@ -503,7 +530,7 @@ impl TaskLoop {
                     Ok(registration) => return registration,
                     Err(NetworkError::Kernel(KernelError::Stopped)) => return None,
                     Err(error) => {
-                        tracing::warn!(task.id = %task.id, %error, "network not attached again");
+                        tracing::warn!(task.id = %task.id, %error, "failed to reattach the task's network");
                         sleep(backoff.next_delay()).await;
                     }
                 }
@@ -534,7 +561,7 @@ impl TaskLoop {
                 (Ok(()), Ok(())) => return,
                 (removed, detached) => tracing::warn!(
                     task.id = %self.task.id, ?removed, ?detached,
-                    "the task is not cleaned up; it is tried again"
+                    "failed to clean up the task; retrying"
                 ),
             }
             sleep(backoff.next_delay()).await;
@@ -545,7 +572,7 @@ impl TaskLoop {
     async fn forget(&mut self) {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         while let Err(error) = self.controller.forget().await {
-            tracing::warn!(task.id = %self.task.id, %error, "the task is not forgotten yet");
+            tracing::warn!(task.id = %self.task.id, %error, "failed to delete the task's state; retrying");
             sleep(backoff.next_delay()).await;
         }
     }
@@ -556,11 +583,17 @@ impl TaskLoop {
 
     /// Takes the next state, if it is one.
     fn advance(&mut self, state: TaskState, message: &str, pid: u32) {
-        self.advance_with(state, message, pid, String::new());
+        self.advance_with(state, message, pid, ErrorReason::default().error(""));
     }
 
-    /// * `err` - what is wrong with it though it came so far.
-    fn advance_with(&mut self, state: TaskState, message: &str, pid: u32, err: String) {
+    /// * `failure` - what is wrong with it though it came so far.
+    fn advance_with(
+        &mut self,
+        state: TaskState,
+        message: &str,
+        pid: u32,
+        failure: shoal_api::Failure,
+    ) {
         if state <= self.status.state() {
             return;
         }
@@ -570,7 +603,8 @@ impl TaskLoop {
             message: message.into(),
             pid,
             container_id: self.container_id(state),
-            err,
+            err: failure.message,
+            reason: failure.reason.into(),
             ..TaskStatus::default()
         });
     }
@@ -599,7 +633,8 @@ impl TaskLoop {
             pid: self.status.pid,
             container_id: self.status.container_id.clone(),
             obstacle: end.obstacle.into(),
-            condition: TaskCondition::None.into(),
+            reason: end.reason.into(),
+            ..TaskStatus::default()
         });
     }
 
@@ -616,38 +651,26 @@ impl TaskLoop {
 impl End {
     /// The command ended by itself.
     fn exited(exit: Exit) -> Self {
-        match (exit.code, exit.error) {
-            (Some(0), None) => Self {
-                state: TaskState::Complete,
-                message: Some("finished"),
-                err: String::new(),
-                exit_code: Some(0),
-                obstacle: Obstacle::None,
-            },
-            (code, error) => {
-                let err = error.unwrap_or_else(|| {
-                    format!("task: non-zero exit ({})", code.unwrap_or_default())
-                });
-                Self { exit_code: code, ..Self::failed(err) }
-            }
+        let Exit { code: exit_code, error, is_oom } = exit;
+        if (exit_code, &error) == (Some(0), &None) {
+            let message = Some("finished");
+            return Self { state: TaskState::Complete, message, exit_code, ..Self::default() };
         }
+        let (reason, cause) =
+            if is_oom { (ErrorReason::OutOfMemory, ": out of memory") } else { Default::default() };
+        let code = exit_code.unwrap_or_default();
+        let err = error.unwrap_or_else(|| format!("task: non-zero exit ({code}){cause}"));
+        Self { exit_code, reason, ..Self::failed(err) }
     }
 
     /// The task was stopped as wanted.
     fn shutdown(exit_code: Option<i32>) -> Self {
-        Self {
-            state: TaskState::Shutdown,
-            message: Some("shutdown"),
-            err: String::new(),
-            exit_code,
-            obstacle: Obstacle::None,
-        }
+        Self { state: TaskState::Shutdown, message: Some("shutdown"), exit_code, ..Self::default() }
     }
 
     /// It did not run, or not to a good end.
     fn failed(err: String) -> Self {
-        let (state, obstacle) = (TaskState::Failed, Obstacle::None);
-        Self { state, message: None, err, exit_code: None, obstacle }
+        Self { state: TaskState::Failed, err, ..Self::default() }
     }
 
     /// It could not be made ready here.

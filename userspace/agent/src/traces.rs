@@ -83,10 +83,11 @@ mod tests {
     use super::*;
 
     fn event(hook: u32, dropped: bool) -> Event {
-        let mut bytes = [0; size_of::<Event>()];
-        bytes[56..60].copy_from_slice(&hook.to_ne_bytes());
-        bytes[60..64].copy_from_slice(&u32::from(dropped).wrapping_mul(5).to_ne_bytes());
-        Event::from_bytes(&bytes)
+        Event {
+            hook,
+            verdict: u32::from(dropped) * 5,
+            ..Event::from_bytes(&[0; size_of::<Event>()])
+        }
     }
 
     #[test]

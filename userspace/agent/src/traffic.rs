@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use ipnetwork::Ipv4Network;
 use shoal_api::Task;
+use shoal_api::external::Server;
 use tokio::sync::watch;
 
 pub(crate) use self::findings::Findings;
@@ -67,10 +68,19 @@ impl Monitors {
         if let Some((address, peers)) = address(task).zip(peers) {
             let closed = self.findings.borrow().closed;
             match Listeners::open(&netns, address, &task.ports, closed) {
-                Ok(listeners) => {
+                Ok(mut listeners) => {
+                    if *self.findings.borrow() == Findings::default() {
+                        listeners.recall_open();
+                    }
                     let (task_id, peers, measured) =
                         (task.id.clone(), peers.clone(), measured.clone());
-                    let monitor = OutlierMonitor { task_id, listeners, peers, measured, routes };
+                    let monitor = OutlierMonitor {
+                        task_id,
+                        listeners: Some(listeners),
+                        peers,
+                        measured,
+                        routes,
+                    };
                     self.running.push(Box::pin(monitor.run(self.findings.clone())));
                 }
                 Err(error) => {
@@ -80,10 +90,30 @@ impl Monitors {
             }
         }
         let address = address(task).unwrap_or(Ipv4Addr::LOCALHOST);
-        match ReadyCheck::of(task, address, netns) {
+        match ReadyCheck::of(task, address.into(), Some(netns)) {
             Some(check) => self.running.push(Box::pin(check.run(self.findings.clone()))),
             None => self.findings.send_modify(|it| it.is_unchecked = false),
         }
+    }
+
+    /// Starts those of a forwarder instead.
+    pub(crate) fn start_external(
+        &mut self,
+        task: &Task,
+        server: Server,
+        peers: Option<&Peers>,
+        measured: &MeasuredTasks,
+        routes: watch::Receiver<Arc<Routes>>,
+    ) {
+        if let Some(peers) = peers.cloned() {
+            let (task_id, measured) = (task.id.clone(), measured.clone());
+            let monitor = OutlierMonitor { task_id, listeners: None, peers, measured, routes };
+            self.running.push(Box::pin(monitor.run(self.findings.clone())));
+        }
+        self.running.push(match ReadyCheck::of(task, server.ip, None) {
+            Some(check) => Box::pin(check.run(self.findings.clone())),
+            None => Box::pin(ready_check::check_route(server.ip, self.findings.clone())),
+        });
     }
 
     /// Waits for news. May be dropped and called again.

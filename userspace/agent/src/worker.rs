@@ -15,19 +15,19 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
-use crate::desired_state::{DesiredState, DesiredTask};
-use crate::disk::usable_id;
-use crate::eviction::DiskMonitor;
 use crate::executor::{Executor, KILL_TIMEOUT, api_socket};
-use crate::host_shutdown::ShutdownSignal;
+use crate::host::eviction::DiskMonitor;
+use crate::host::host_shutdown::ShutdownSignal;
+use crate::host::obstacle::Obstacles;
 use crate::kernel::Kernel;
 use crate::name_server::NameServer;
-use crate::obstacle::Obstacles;
 use crate::peers::Peers;
-use crate::secrets::Secrets;
 use crate::task::{Sinks, TaskLoop};
+use crate::task_state::desired_state::{DesiredState, DesiredTask};
+use crate::task_state::disk::usable_id;
+use crate::task_state::secrets::Secrets;
+use crate::task_state::volumes::Volumes;
 use crate::traffic::Findings;
-use crate::volumes::Volumes;
 
 /// First and longest delay before a task is taken over again whose loop has failed.
 const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -141,7 +141,7 @@ impl Worker {
         let all = async { while self.loops.join_next().await.is_some() {} };
         if timeout(limit, all).await.is_err() {
             let tasks = self.loops.len();
-            tracing::warn!(tasks, "tasks do not end; what is left of them stays");
+            tracing::warn!(tasks, "tasks did not stop; their resources were not released");
             self.loops.shutdown().await;
         }
         self.desired.clear();
@@ -164,7 +164,7 @@ impl Worker {
             return;
         }
         if !usable_id(&task.id) {
-            tracing::error!(task.id = %task.id, "a task's id cannot be used; it is not run");
+            tracing::error!(task.id = %task.id, "ignoring a task with an invalid ID");
             return;
         }
         self.keep(task);
@@ -182,7 +182,7 @@ impl Worker {
     /// Writes the assignment down, so that a restarted daemon knows it without a manager.
     fn keep(&self, task: &Task) {
         if let Err(error) = self.sinks.files.put_task(task) {
-            tracing::warn!(task.id = %task.id, %error, "cannot write the task down");
+            tracing::warn!(task.id = %task.id, %error, "failed to save the task's state");
         }
     }
 
@@ -242,7 +242,7 @@ async fn attend(take_over: impl Fn(TaskStatus) -> TaskLoop, mut status: TaskStat
         if AssertUnwindSafe(task_loop.run()).catch_unwind().await.is_ok() {
             return;
         }
-        tracing::error!(task.id = %id, "a task's loop has failed; the task is taken over anew");
+        tracing::error!(task.id = %id, "a task's supervisor failed; restarting it");
         sleep(backoff.next_delay()).await;
         status = files.status(&id).unwrap_or(status);
     }
@@ -258,9 +258,9 @@ mod tests {
     use shoal_routing::{Lower, Plan, TaskLink, TaskPort};
 
     use super::*;
-    use crate::disk::TaskFiles;
     use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, RunState};
     use crate::kernel::{Counters, Setup};
+    use crate::task_state::disk::TaskFiles;
 
     /// Its tasks run and cannot be killed.
     #[derive(Clone, Default)]

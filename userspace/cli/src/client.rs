@@ -1,10 +1,10 @@
-//! The connection to this host's daemon.
+//! The connection to a daemon.
 //!
-//! gRPC over a unix socket. Opened at the first call, so that verbs which need no daemon never
-//! see it; a daemon that is not there gives Docker's sentence.
+//! gRPC over a unix socket or SSH. Opened at the first call, so that verbs which need no daemon
+//! never see it; a daemon that is not there gives Docker's sentence.
 
 use std::io::ErrorKind;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -14,13 +14,16 @@ use shoal_api::images_client::ImagesClient;
 use shoal_api::local_client::LocalClient;
 use shoal_api::logs_client::LogsClient;
 use shoal_api::{
-    Cluster, Config, GetClusterRequest, ListNodesResponse, ListRequest, ListTasksRequest, Network,
-    Node, NodeProgress, OverviewRequest, OverviewResponse, Secret, Service, ServiceStatus,
-    StatusRequest, StatusResponse, Task,
+    Cluster, Config, ErrorReason, GetClusterRequest, ListNodesResponse, ListRequest,
+    ListTasksRequest, Network, Node, NodeProgress, OverviewRequest, OverviewResponse, Secret,
+    Service, ServiceStatus, StatusRequest, StatusResponse, Task,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
+
+use crate::config::FromText;
+use crate::ssh::Destination;
 
 /// Answers of a large cluster are larger than tonic's 4 MiB.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
@@ -38,16 +41,39 @@ const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 #[error("{0}")]
 pub struct NoDaemon(String);
 
+/// Where a daemon is.
+#[derive(Clone, Debug)]
+pub enum Host {
+    /// Its socket on this host.
+    Local(PathBuf),
+    /// On another host.
+    Ssh(Destination),
+}
+
+impl FromText for Host {
+    fn from_text(text: &str) -> Result<Self, String> {
+        match text.strip_prefix("unix://") {
+            Some(path) => Ok(Self::Local(path.into())),
+            None => Ok(Self::Ssh(text.parse()?)),
+        }
+    }
+}
+
 /// The daemon behind a socket.
 pub struct Client {
-    socket: PathBuf,
+    host: Host,
     channel: tokio::sync::OnceCell<Channel>,
 }
 
 impl Client {
     /// Connects later.
-    pub fn new(socket: PathBuf) -> Self {
-        Self { socket, channel: tokio::sync::OnceCell::new() }
+    pub fn new(host: Host) -> Self {
+        Self { host, channel: tokio::sync::OnceCell::new() }
+    }
+
+    /// Whether the daemon's files and processes are on another host.
+    pub fn is_remote(&self) -> bool {
+        matches!(self.host, Host::Ssh(_))
     }
 
     /// The daemon's own service.
@@ -91,8 +117,27 @@ impl Client {
 
     /// Tasks of these services and nodes, by their ids; all where nothing is named.
     pub async fn tasks_of(&self, services: &[&str], nodes: &[&str]) -> anyhow::Result<Vec<Task>> {
+        self.list_tasks(services, nodes, false).await
+    }
+
+    /// The same, with the forwarders of external backends.
+    pub async fn tasks_and_forwarders(
+        &self,
+        services: &[&str],
+        nodes: &[&str],
+    ) -> anyhow::Result<Vec<Task>> {
+        self.list_tasks(services, nodes, true).await
+    }
+
+    async fn list_tasks(
+        &self,
+        services: &[&str],
+        nodes: &[&str],
+        with_forwarders: bool,
+    ) -> anyhow::Result<Vec<Task>> {
         let ids = |ids: &[&str]| ids.iter().map(|&id| id.to_owned()).collect();
-        let request = ListTasksRequest { service_ids: ids(services), node_ids: ids(nodes) };
+        let request =
+            ListTasksRequest { service_ids: ids(services), node_ids: ids(nodes), with_forwarders };
         Ok(self.control().await?.list_tasks(request).await?.into_inner().tasks)
     }
 
@@ -109,7 +154,7 @@ impl Client {
     /// The cluster, without its secrets but with its join tokens.
     pub async fn cluster(&self) -> anyhow::Result<Cluster> {
         let answer = self.control().await?.get_cluster(GetClusterRequest {}).await?.into_inner();
-        answer.cluster.context("the daemon answered without a cluster")
+        answer.cluster.context("the daemon's response has no cluster")
     }
 
     /// All networks.
@@ -159,9 +204,41 @@ impl Client {
     }
 
     async fn connect(&self) -> anyhow::Result<Channel> {
-        let shown = self.socket.display().to_string();
-        // Tried here, since tonic would wrap the reason twice.
-        let tried = UnixStream::connect(&self.socket).await;
+        // The first attempt is made here, since tonic would wrap its error twice.
+        let mut first = match &self.host {
+            Host::Local(socket) => Self::wait_for(socket).await.map(|()| None)?,
+            Host::Ssh(host) => Some(host.dial().await.map_err(|error| {
+                NoDaemon(format!("Cannot connect to the Shoal daemon at {host}: {error:#}"))
+            })?),
+        };
+        let host = self.host.clone();
+        let connector = tower::service_fn(move |_: Uri| {
+            let (first, host) = (first.take(), host.clone());
+            async move {
+                let stream = match (first, host) {
+                    (Some(stream), _) => Ok(stream),
+                    (None, Host::Local(socket)) => UnixStream::connect(socket).await,
+                    (None, Host::Ssh(host)) => host.dial().await.map_err(std::io::Error::other),
+                };
+                stream.map(TokioIo::new)
+            }
+        });
+        let endpoint = Endpoint::from_static("http://shoal.local");
+        endpoint
+            .connect_with_connector(connector)
+            .await
+            .context("the Shoal daemon does not respond")
+    }
+
+    async fn wait_for(socket: &Path) -> anyhow::Result<()> {
+        let shown = socket.display().to_string();
+        if shown.contains("://") {
+            anyhow::bail!(NoDaemon(format!(
+                "invalid socket {shown}: use the path of a Unix socket, or `shoal -H \
+                 ssh://USER@HOST` for another host"
+            )));
+        }
+        let tried = UnixStream::connect(socket).await;
         let mut stream = tried.map_err(|error| {
             NoDaemon(match error.kind() {
                 ErrorKind::PermissionDenied => format!(
@@ -182,20 +259,12 @@ impl Client {
         });
         if tokio::time::timeout(WAIT_NOTICE_DELAY, &mut answer).await.is_err() {
             eprintln!(
-                "The Shoal daemon at unix://{shown} does not answer yet: it may be starting. \
+                "The Shoal daemon at unix://{shown} does not respond yet: it may be starting. \
                  Waiting for it."
             );
             let _ = answer.await;
         }
-        let socket = self.socket.clone();
-        let connector = tower::service_fn(move |_: Uri| {
-            let socket = socket.clone();
-            async move { UnixStream::connect(socket).await.map(TokioIo::new) }
-        });
-        Endpoint::from_static("http://shoal.local")
-            .connect_with_connector(connector)
-            .await
-            .with_context(|| format!("the Shoal daemon at unix://{shown} does not answer"))
+        Ok(())
     }
 }
 
@@ -211,5 +280,5 @@ pub fn needs_upgrade(status: tonic::Status) -> anyhow::Error {
 
 /// Whether a write was refused because another writer was faster.
 pub fn out_of_sequence(status: &tonic::Status) -> bool {
-    status.message().contains("update out of sequence")
+    ErrorReason::of(status) == ErrorReason::VersionConflict
 }

@@ -29,6 +29,7 @@ use crate::parse;
 pub use address::{Advertise, IpOrInterface, host_name};
 pub use choices::{ImagePull, LogFormat, Replies, Runtime, Wireguard, Xdp};
 pub use environment::Environment;
+pub(crate) use environment::FromText;
 pub use error::ConfigError;
 pub use offers::Offers;
 pub use setting::Setting;

@@ -1,4 +1,4 @@
-//! `shoal deny add|rm|ls`: the cluster's deny list.
+//! `shoal deny add|rm|replace|clear|ls`: the cluster's deny list.
 
 mod enforcement;
 
@@ -9,11 +9,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 use ipnetwork::IpNetwork;
+use shoal_api::deny_list::Lists;
+use shoal_api::features::Feature;
 use shoal_api::limits::MOST_DENIED;
-use shoal_api::{DenyList, ListRequest, UpdateDenyListRequest, deny_list, text};
+use shoal_api::{DenyList, ListRequest, UpdateDenyListRequest, deny_list, suggest, text};
 
 use crate::client::{Client, needs_upgrade};
 use crate::listing::{Listing, Output};
+use crate::service::feature_gate;
 use crate::{say, sentence, warn};
 
 /// Shards that one request changes at most: all of them would not fit in a Raft entry.
@@ -24,11 +27,37 @@ const FILE_BYTES: u64 = 64 << 20;
 /// Verbs of `shoal deny`.
 #[derive(Subcommand)]
 pub enum Verb {
-    /// Drop all packets from these clients to published ports, also of open connections.
-    Add(Networks),
-    /// Remove entries of the list. One that is not there is no error.
+    /// Drop all packets from these clients to published ports, including established connections.
+    Add {
+        /// Add them to this named list instead of the default one.
+        #[arg(long, value_name = "NAME", value_parser = deny_list::name)]
+        list: Option<String>,
+        #[command(flatten)]
+        networks: Networks,
+    },
+    /// Remove entries from the deny list. Missing entries are ignored.
     #[command(visible_alias = "remove")]
-    Rm(Networks),
+    Rm {
+        /// Remove them only from this named list instead of from all.
+        #[arg(long, value_name = "NAME", value_parser = deny_list::name)]
+        list: Option<String>,
+        #[command(flatten)]
+        networks: Networks,
+    },
+    /// Create a named list, or replace its entries. Other lists stay as they are.
+    Replace {
+        /// Name of the list.
+        #[arg(value_name = "NAME", value_parser = deny_list::name)]
+        list: String,
+        #[command(flatten)]
+        networks: Networks,
+    },
+    /// Remove a named list.
+    Clear {
+        /// Name of the list.
+        #[arg(value_name = "NAME", value_parser = deny_list::name)]
+        list: String,
+    },
     /// List the entries.
     #[command(visible_alias = "list")]
     Ls(Output),
@@ -38,7 +67,8 @@ pub enum Verb {
 #[derive(clap::Args)]
 #[group(required = true, multiple = true)]
 pub struct Networks {
-    /// Read them from a file, or from standard input with -: one per line; # and ; begin comments.
+    /// Read them from a file, or from standard input with -: one per line, in the first column or
+    /// in the JSON field "cidr"; # and ; begin comments.
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Addresses or networks, such as 203.0.113.7 or 2001:db8::/32.
@@ -51,26 +81,88 @@ pub struct Networks {
 /// # Errors
 /// A file that cannot be read, or what the daemon answered.
 pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
+    let none = &BTreeSet::new();
     match verb {
-        Verb::Add(given) => {
-            let networks = given.read()?;
-            let (added, _) = update(client, &networks, &BTreeSet::new()).await?;
+        Verb::Add { list, networks } => {
+            let networks = networks.read()?;
+            let (added, _) = update(client, &list.unwrap_or_default(), &networks, none).await?;
             say(&format!("{added} added, {} already denied\n", networks.len() - added));
         }
-        Verb::Rm(given) => {
-            let networks = given.read()?;
-            let (_, removed) = update(client, &BTreeSet::new(), &networks).await?;
+        Verb::Rm { list, networks } => {
+            let networks = networks.read()?;
+            let (_, removed) = update(client, &list.unwrap_or_default(), none, &networks).await?;
             say(&format!("{removed} removed, {} not on the list\n", networks.len() - removed));
         }
-        Verb::Ls(output) => {
-            let mut listing = Listing::new(&[("NETWORK", "Network")]);
-            for network in stored(client).await?.iter().map(IpNetwork::to_string) {
-                listing.push(&network.clone(), vec![network], Vec::new());
-            }
-            say(&listing.render(&output));
+        Verb::Replace { list, networks } => replace(client, &list, &networks.read()?).await?,
+        Verb::Clear { list } => {
+            let lists = lists(client).await?;
+            let hint = || {
+                suggest::hint(&list, lists.keys().map(String::as_str).filter(|it| !it.is_empty()))
+            };
+            let networks =
+                lists.get(&list).with_context(|| format!("no such deny list: {list}{}", hint()))?;
+            say(&format!("{} removed\n", update(client, &list, none, networks).await?.1));
         }
+        Verb::Ls(output) => say(&listing(&lists(client).await?).render(&output)),
     }
     Ok(())
+}
+
+fn listing(lists: &Lists) -> Listing {
+    let mut listing = Listing::new(&[("NETWORK", "Network"), ("LISTS", "Lists")]).optional_from(1);
+    for network in BTreeSet::from_iter(lists.values().flatten()) {
+        let having = lists.iter().filter(|(name, it)| !name.is_empty() && it.contains(network));
+        let names = Vec::from_iter(having.map(|(name, _)| name.as_str())).join(",");
+        listing.push(&network.to_string(), vec![network.to_string(), names], Vec::new());
+    }
+    listing
+}
+
+async fn replace(client: &Client, name: &str, new: &BTreeSet<IpNetwork>) -> anyhow::Result<()> {
+    // As after a failed download.
+    ensure!(
+        !new.is_empty(),
+        "the file has no entries: to remove the list, run `shoal deny clear {name}`"
+    );
+    let mut lists = lists(client).await?;
+    let entries: usize = lists.values().map(BTreeSet::len).sum();
+    let old = lists.remove(name).unwrap_or_default();
+    let (add, remove, none) = (&(new - &old), &(&old - new), &BTreeSet::new());
+    check_size(entries + add.len() - remove.len())?;
+    // Additions come first if they fit, so that a client whose prefix changes stays blocked.
+    let mut steps = [(add, none), (none, remove)];
+    if entries + add.len() > MOST_DENIED {
+        steps.reverse();
+    }
+    for (add, remove) in steps {
+        update(client, name, add, remove).await?;
+    }
+    say(&format!(
+        "{} added, {} removed, {} unchanged\n",
+        add.len(),
+        remove.len(),
+        new.len() - add.len()
+    ));
+    Ok(())
+}
+
+fn check_size(count: usize) -> anyhow::Result<()> {
+    ensure!(
+        count <= MOST_DENIED,
+        "the deny list would have {count} entries, which exceeds the limit of {MOST_DENIED}: \
+         remove some, or merge them into larger networks"
+    );
+    Ok(())
+}
+
+async fn lists(client: &Client) -> anyhow::Result<Lists> {
+    let stored =
+        client.control().await?.get_deny_list(ListRequest {}).await.map_err(needs_upgrade)?;
+    let mut lists = Lists::new();
+    for (name, networks) in stored.get_ref().shards.iter().flat_map(DenyList::by_list) {
+        lists.entry(name).or_default().extend(networks);
+    }
+    Ok(lists)
 }
 
 /// The entries of the list.
@@ -78,9 +170,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
 /// # Errors
 /// What the daemon answered.
 pub async fn stored(client: &Client) -> anyhow::Result<BTreeSet<IpNetwork>> {
-    let list =
-        client.control().await?.get_deny_list(ListRequest {}).await.map_err(needs_upgrade)?;
-    Ok(list.get_ref().shards.iter().flat_map(DenyList::networks).collect())
+    Ok(lists(client).await?.into_values().flatten().collect())
 }
 
 /// Changes the list, and returns how many entries were added and removed. Warns of nodes that
@@ -90,9 +180,13 @@ pub async fn stored(client: &Client) -> anyhow::Result<BTreeSet<IpNetwork>> {
 /// The list would be too long, or what the daemon answered.
 pub async fn update(
     client: &Client,
+    list: &str,
     add: &BTreeSet<IpNetwork>,
     remove: &BTreeSet<IpNetwork>,
 ) -> anyhow::Result<(usize, usize)> {
+    if !list.is_empty() {
+        feature_gate::require(client, Feature::DENY_LISTS).await?;
+    }
     let mut requests: BTreeMap<u8, UpdateDenyListRequest> = BTreeMap::new();
     let part = |network: &IpNetwork| deny_list::shard(*network) / SHARDS_TOGETHER;
     for network in add {
@@ -103,32 +197,26 @@ pub async fn update(
     }
     // The managers would refuse only the part that reaches the limit.
     if requests.len() > 1 && !add.is_empty() {
-        let count = stored(client)
-            .await?
-            .iter()
-            .filter(|it| !add.contains(it) && !remove.contains(it))
-            .count()
-            + add.len();
-        ensure!(
-            count <= MOST_DENIED,
-            "the deny list would have {count} entries, and {MOST_DENIED} are the most: remove \
-             some, or merge them into larger networks"
-        );
+        let mut lists = lists(client).await?;
+        lists.entry(list.into()).or_default().extend(add);
+        check_size(lists.values().flatten().filter(|it| !remove.contains(it)).count())?;
     }
     let (mut control, mut counts) = (client.control().await?, (0, 0));
     for request in requests.into_values() {
+        let request = UpdateDenyListRequest { list: list.into(), ..request };
         let done = control.update_deny_list(request).await.map_err(needs_upgrade);
         let done = match counts {
             (0, 0) => done,
-            _ => done.context("only a part of the list is changed: run the command again"),
+            _ => done.context("the list was only partially updated: run the command again"),
         }?;
         counts.0 += done.get_ref().added as usize;
         counts.1 += done.get_ref().removed as usize;
     }
     if !add.is_empty() {
         // The ban is stored, so this is no reason to fail.
-        let unknown =
-            |error| vec![format!("cannot tell which nodes have the ban: {}", sentence(&error))];
+        let unknown = |error| {
+            vec![format!("cannot determine which nodes have applied the ban: {}", sentence(&error))]
+        };
         warn::print(enforcement::warnings(client, add).await.unwrap_or_else(unknown));
     }
     Ok(counts)
@@ -156,16 +244,35 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a list as Spamhaus and FireHOL publish theirs.
+/// Reads a list as Spamhaus, FireHOL, `IPsum` or `DShield` publish theirs.
 fn lines(bytes: &[u8]) -> anyhow::Result<Vec<IpNetwork>> {
     let mut networks = Vec::new();
     for (number, line) in (1..).zip(text::decode_ascii(bytes).lines()) {
-        let entry = line.split(['#', ';']).next().unwrap_or_default().trim();
-        if !entry.is_empty() {
-            networks.push(deny_list::network(entry).with_context(|| format!("line {number}"))?);
-        }
+        networks.extend(entry(line.trim()).with_context(|| format!("line {number}"))?);
     }
     Ok(networks)
+}
+
+fn entry(line: &str) -> anyhow::Result<Option<IpNetwork>> {
+    if line.starts_with('{') {
+        let record: serde_json::Value = serde_json::from_str(line)?;
+        let cidr = record["cidr"].as_str();
+        ensure!(cidr.is_some() || record["type"] == "metadata", "the record has no field \"cidr\"");
+        return Ok(cidr.map(deny_list::network).transpose()?);
+    }
+    let data = line.split(['#', ';']).next().unwrap_or_default();
+    let columns = Vec::from_iter(data.split([' ', '\t', ',']).filter(|it| !it.is_empty()));
+    let [first, rest @ ..] = &columns[..] else { return Ok(None) };
+    // First address, last address and prefix length.
+    if let [last, prefix, ..] = rest
+        && let Ok(range) = deny_list::network(&format!("{first}/{prefix}"))
+        && last.parse() == Ok(range.broadcast())
+    {
+        return Ok(Some(range));
+    }
+    let is_network = |word: &&str| word.parse::<IpNetwork>().is_ok() && word.contains(['.', ':']);
+    ensure!(!rest.iter().any(is_network), "it has several addresses: use one network per line");
+    Ok(Some(deny_list::network(first)?))
 }
 
 #[cfg(test)]
@@ -180,6 +287,14 @@ mod tests {
             let read: Vec<_> = lines(bytes).unwrap().iter().map(IpNetwork::to_string).collect();
             assert_eq!(read, ["192.0.2.0/24", "2001:db8::1/128"]);
         }
+        for list in [
+            "{\"cidr\":\"192.0.2.0/24\",\"rir\":\"arin\"}\n{\"type\":\"metadata\"}",
+            "192.0.2.0/24\t4",
+            "192.0.2.0\t192.0.2.255\t24\t310\tExample",
+        ] {
+            assert_eq!(lines(list.as_bytes()).unwrap(), ["192.0.2.0/24".parse().unwrap()]);
+        }
+        assert!(lines(b"192.0.2.1 - 192.0.2.9").is_err(), "half of a range would be lost");
         let wrong = lines(b"192.0.2.1\n<html>\n").unwrap_err();
         assert!(format!("{wrong:#}").starts_with("line 2: invalid network \"<html>\""));
     }

@@ -39,7 +39,8 @@ pub struct Args {
     #[arg(short, long, value_name = "DIR", default_value = "", hide_default_value = true)]
     workdir: String,
     /// Task name or ID, then the command to run in it. All arguments after the task belong to the
-    /// command. On a worker, the task must run on this node.
+    /// command. A service's name stands for its first running task. On a worker, the task must run
+    /// on this node.
     #[arg(required = true, trailing_var_arg = true, num_args = 2.., value_names = ["TASK", "COMMAND"])]
     task_and_command: Vec<String>,
 }
@@ -55,16 +56,17 @@ pub async fn run(client: &Client, mut args: Args) -> anyhow::Result<()> {
     );
     let word = args.task_and_command.remove(0);
     let asked = client.local().await?.find_task(FindTaskRequest { task: word.clone() }).await;
-    match asked {
-        Ok(found) => become_it(&found.into_inner(), args),
+    let task = match asked {
+        Ok(found) if !client.is_remote() => return become_it(&found.into_inner(), args),
+        Ok(_) => elsewhere(client, &word)
+            .await
+            .context("exec over SSH needs a manager that has a quorum")?,
         // One that ran here before may run elsewhere now.
-        Err(status) => {
-            let task = elsewhere(client, &word).await.ok_or(status)?;
-            let code = remote::run(client, &task, &args.exec()).await?;
-            // The thread that reads standard input would hold up an orderly end.
-            std::process::exit(code)
-        }
-    }
+        Err(status) => elsewhere(client, &word).await.ok_or(status)?,
+    };
+    let code = remote::run(client, &task, &args.exec()).await?;
+    // The thread that reads standard input would hold up an orderly end.
+    std::process::exit(code)
 }
 
 impl Args {
@@ -95,8 +97,7 @@ fn become_it(found: &FindTaskResponse, args: Args) -> anyhow::Result<()> {
     let mut docker = docker(found, &args.env, streams, [&args.user, &args.workdir]);
     let error = docker.args(args.task_and_command).exec();
     Err(error).context(
-        "the task is a container of this host's Docker Engine, and \"docker\", which enters those, \
-         cannot be run",
+        "the task runs in this host's Docker Engine, and the \"docker\" command cannot be run",
     )
 }
 
@@ -107,6 +108,12 @@ async fn elsewhere(client: &Client, word: &str) -> Option<Task> {
         return Some(task.clone());
     }
     tasks.retain(Task::is_up);
+    let of_service = tasks.iter().filter(|it| {
+        it.service_name == word && it.desired_state() == shoal_api::TaskState::Running
+    });
+    if let Some(first) = of_service.min_by_key(|it| it.slot) {
+        return Some(first.clone());
+    }
     tasks.retain(|task| !word.is_empty() && task.id.starts_with(word));
     tasks.pop().filter(|_| tasks.is_empty())
 }

@@ -5,12 +5,11 @@
 /// * `protocol` - `tcp` or `udp`.
 pub fn advice(port: impl std::fmt::Display, protocol: &str) -> String {
     format!(
-        "If a firewall keeps {port}/{protocol} closed, let it in on each node, where NETWORK is \
-         that of the nodes, and ZONE the one of firewalld that it is in:\n\
-         \x20 ufw allow proto {protocol} from NETWORK to any port {port}\n\
-         \x20 firewall-cmd --permanent --zone ZONE --add-port {port}/{protocol} && firewall-cmd \
-         --reload\n\
-         \x20 nft insert rule inet filter input ip saddr NETWORK {protocol} dport {port} accept"
+        "If a firewall keeps {port}/{protocol} closed, allow it on each node. NETWORK is the \
+         nodes' subnet, and ZONE its firewalld zone:\n\x20 ufw allow proto {protocol} from \
+         NETWORK to any port {port}\n\x20 firewall-cmd --permanent --zone ZONE --add-port \
+         {port}/{protocol} && firewall-cmd --reload\n\x20 nft insert rule inet filter input ip \
+         saddr NETWORK {protocol} dport {port} accept"
     )
 }
 

@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
+pub use shoal_api::rfc3339::format as rfc3339;
 pub use shoal_api::size::format as bytes;
 pub use shoal_api::text::natural;
+pub use shoal_docker_model::time::now as now_ns;
 
 /// `Less than a second`, `5 seconds`, `About an hour`, `3 weeks`.
 pub fn duration(duration: Duration) -> String {
@@ -56,19 +58,6 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     shoal_stack::units::nanos(text).map(Duration::from_nanos)
 }
 
-/// `2026-11-20T20:30:32.5Z`, from nanoseconds since the epoch.
-pub fn rfc3339(ns: u64) -> String {
-    let (seconds, fraction) = (ns / 1_000_000_000, ns % 1_000_000_000);
-    let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil(days);
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    let fraction = match fraction {
-        0 => String::new(),
-        fraction => format!(".{}", format!("{fraction:09}").trim_end_matches('0')),
-    };
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
-}
-
 /// `1m30s`, `500ms`, `0s`: as Go writes durations.
 pub fn go_duration(ns: u64) -> String {
     let decimals = |whole: u64, part: u64, width: usize| {
@@ -92,34 +81,10 @@ pub fn go_duration(ns: u64) -> String {
     }
 }
 
-/// Year, month and day of a day since 1 January 1970, in the Gregorian calendar.
-///
-/// Years are counted from 1 March, so that the leap day comes last in its year.
-fn civil(days: u64) -> (u64, u64, u64) {
-    /// From 1 March of year 0 to 1 January 1970.
-    const TO_EPOCH: u64 = 719_468;
-    const ERA: u64 = 146_097;
-    let days = days + TO_EPOCH;
-    let (era, day) = (days / ERA, days % ERA);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day_of_month = day - (153 * month + 2) / 5 + 1;
-    let january_or_february = month >= 10;
-    let month_of_year = if january_or_february { month - 9 } else { month + 3 };
-    (era * 400 + year + u64::from(january_or_february), month_of_year, day_of_month)
-}
-
 /// `running` as `Running`.
 pub fn capitalized(word: &str) -> String {
     let mut chars = word.chars();
     chars.next().map(|first| first.to_uppercase().chain(chars).collect()).unwrap_or_default()
-}
-
-/// The clock, in nanoseconds since the epoch.
-pub fn now_ns() -> u64 {
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// `7.67MB`: three digits and a unit of 1000, as Docker shows what lies on disks.
@@ -163,14 +128,6 @@ mod tests {
         check(730 * 86_400, "2 years");
         assert_eq!(ago(1_000_000_000, 6_500_000_000), "5 seconds ago");
         assert_eq!(ago(2, 1), "less than a second ago", "clocks of two hosts differ");
-    }
-
-    #[test]
-    fn instants_are_rfc_3339() {
-        assert_eq!(rfc3339(0), "1970-01-01T00:00:00Z");
-        assert_eq!(rfc3339(951_782_400_000_000_000), "2000-02-29T00:00:00Z");
-        assert_eq!(rfc3339(1_795_206_632_500_000_000), "2026-11-20T20:30:32.5Z");
-        assert_eq!(rfc3339(4_107_542_400_000_000_001), "2100-03-01T00:00:00.000000001Z");
     }
 
     #[test]

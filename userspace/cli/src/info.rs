@@ -130,7 +130,7 @@ mod tests {
     use shoal_api::{CaSpec, ClusterSpec, Counter, ExternalCa, ManagerStatus, Meta, RaftSpec};
 
     use super::*;
-    use crate::cluster::tls::tests::cluster;
+    use crate::cluster::fixtures::cluster;
 
     /// A manager of a cluster with two of them.
     pub fn manager() -> View {

@@ -19,10 +19,10 @@ mod completion;
 pub mod config;
 mod dashboard;
 mod deny;
+mod doctor;
 mod each;
 mod events;
 mod exec;
-mod filter;
 mod firewall;
 mod flows;
 pub mod http_server;
@@ -30,7 +30,6 @@ mod human;
 mod image;
 mod info;
 mod inspect;
-mod instant;
 mod listing;
 mod login;
 mod logs;
@@ -48,11 +47,11 @@ mod preflight;
 mod propagation;
 mod publish;
 mod reference;
-mod resolve;
 mod responder;
 mod secret;
 pub mod sentence;
 mod service;
+mod ssh;
 mod stack;
 mod task;
 mod template;
@@ -66,10 +65,11 @@ mod warn;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use client::Host;
 use cluster::{backup, ca, init, join, join_token, leave, restore, unlock, unlock_key, update};
-use config::{Config, Environment};
+use config::{Config, Environment, FromText as _};
 pub use output::printable_json;
 use output::{say, sentence};
 use usage::Usage;
@@ -88,6 +88,10 @@ struct Cli {
     /// SHOAL_SOCKET.
     #[arg(long, global = true, value_name = "PATH")]
     socket: Option<PathBuf>,
+    /// Daemon to connect to, such as `ssh://USER@HOST:PORT`. Environment variable: SHOAL_HOST. Must
+    /// precede the command.
+    #[arg(short = 'H', long, value_name = "URL", value_parser = Host::from_text)]
+    host: Option<Host>,
     /// Configuration file [default: /etc/shoal/shoal.toml if it exists]. Environment variable:
     /// SHOAL_CONFIG. Must precede the command, since `service create` has its own `--config`.
     #[arg(long, value_name = "FILE")]
@@ -132,6 +136,11 @@ enum Verb {
     Restore(restore::Args),
     /// Show information about this host's daemon, node and cluster.
     Info(info::Args),
+    /// Diagnose the cluster, a service, or one connection.
+    ///
+    /// Prints one finding per line, the likeliest cause first, and exits with 1 if any is an error.
+    /// On a worker, or without a quorum, it checks only this node's local state.
+    Doctor(doctor::Args),
     /// Manage the cluster's nodes.
     #[command(subcommand)]
     Node(node::Verb),
@@ -152,7 +161,7 @@ enum Verb {
     /// Manage floating IPs: stable addresses that every node serves.
     #[command(subcommand)]
     Address(address::Verb),
-    /// Manage the cluster's deny list: clients that may use no published port.
+    /// Manage the cluster's deny list: clients blocked from all published ports.
     #[command(subcommand)]
     Deny(deny::Verb),
     /// Manage the volumes of all nodes.
@@ -161,6 +170,10 @@ enum Verb {
     /// Manage this host's images.
     #[command(subcommand)]
     Image(image::Verb),
+    /// Log in to a registry, for `--with-registry-auth` and `image pull`.
+    Login(login::LoginArgs),
+    /// Remove the stored credentials of a registry.
+    Logout(login::Registry),
     /// Manage secrets: files that only tasks can read.
     #[command(subcommand)]
     Secret(secret::Secret),
@@ -182,9 +195,9 @@ enum Verb {
     Metrics,
     /// Trace packets through this node's data plane, or explain the path of a client's packet.
     Trace(trace::Args),
-    /// Measure the routing mesh on this cluster, beside the same server reached directly.
+    /// Benchmark this cluster's routing mesh against direct access to the same server.
     ///
-    /// Starts two temporary services on one node, loads them from this host, and removes them.
+    /// Starts two temporary services on one node, generates load from this host, and removes them.
     /// Run it on a manager. The load competes with the nodes' own traffic.
     Bench(bench::Args),
     /// Print a shell's completion script.
@@ -196,6 +209,9 @@ enum Verb {
     /// Stop this host's tasks if it is shutting down; run by shoal-tasks.service.
     #[command(hide = true)]
     StopTasks,
+    /// Relay standard input and output to the daemon; run by `-H ssh://`.
+    #[command(hide = true)]
+    DialStdio,
     /// Write the man pages to a directory.
     #[command(hide = true)]
     Manual(manual::Args),
@@ -221,7 +237,7 @@ pub struct HostVerbs {
 
 /// Parses the command line, does what it says and tells how it went.
 pub fn main(host: HostVerbs) -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match tree().try_get_matches().and_then(|mut it| Cli::from_arg_matches_mut(&mut it)) {
         Ok(cli) => cli,
         Err(error) => return usage::report(&error, &Cli::command()),
     };
@@ -236,6 +252,11 @@ pub fn main(host: HostVerbs) -> ExitCode {
 
 fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
     let env = Environment::process();
+    if cli.host.is_some() {
+        anyhow::ensure!(cli.socket.is_none(), "--host and --socket conflict: use only one");
+        let is_local = matches!(cli.verb, Verb::Daemon { .. });
+        anyhow::ensure!(!is_local, "this command does not support --host: run it on that host");
+    }
     match cli.verb {
         Verb::Daemon { flags, config } => {
             let file = config.or(cli.config);
@@ -269,11 +290,14 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
         Verb::Responder(args) => return responder::main(&args),
         _ => {}
     }
-    let socket = config::socket(cli.socket, cli.config.as_deref(), &env)?;
+    let socket = || config::socket(cli.socket.clone(), cli.config.as_deref(), &env);
+    let uses_variable = cli.host.is_none() && cli.socket.is_none();
+    let daemon = if uses_variable { env.read("SHOAL_HOST")? } else { cli.host };
+    let daemon = daemon.map_or_else(|| socket().map(Host::Local), Ok)?;
     // A verb waits for one answer after the other: one thread is enough and starts fastest.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let client = client::Client::new(socket);
+        let client = client::Client::new(daemon);
         match cli.verb {
             Verb::Init(args) => init::run(&client, *args).await,
             Verb::Join(args) => join::run(&client, args).await,
@@ -286,8 +310,12 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Backup(args) => backup::run(&client, args).await,
             Verb::Restore(args) => restore::run(&client, args).await,
             Verb::Info(args) => info::run(&client, &args).await,
+            Verb::Doctor(args) => doctor::run(&client, &args).await,
             Verb::Node(verb) => node::run(&client, verb).await,
             Verb::Service(verb) => service::run(&client, verb).await,
+            Verb::Migrate(_) if client.is_remote() => {
+                anyhow::bail!("migrate does not support SSH: run it on a manager of the Swarm")
+            }
             Verb::Migrate(args) => migrate::run(args).await,
             Verb::Stack(verb) => stack::run(&client, verb).await,
             Verb::Task(verb) => task::run(&client, verb).await,
@@ -296,6 +324,9 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Deny(verb) => deny::run(&client, verb).await,
             Verb::Volume(verb) => volume::run(&client, verb).await,
             Verb::Image(verb) => image::run(&client, verb).await,
+            Verb::Login(args) => login::log_in(&client, args).await,
+            Verb::Logout(registry) => login::log_out(&registry),
+            Verb::DialStdio => ssh::relay(&socket()?).await,
             Verb::Secret(verb) => secret::secret(&client, verb).await,
             Verb::Config(verb) => secret::config(&client, verb).await,
             Verb::Events(args) => events::run(&client, args).await,
@@ -316,9 +347,16 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
     })
 }
 
+fn tree() -> clap::Command {
+    let group = |it: clap::Command| {
+        if it.get_name() == "service" { service::help::grouped(it) } else { it }
+    };
+    Cli::command().mut_subcommands(group)
+}
+
 /// All that can be typed, each command with its full name.
 fn commands() -> clap::Command {
-    let mut shoal = Cli::command();
+    let mut shoal = tree();
     shoal.build();
     shoal
 }
@@ -330,6 +368,17 @@ mod tests {
     #[test]
     fn the_tree_of_verbs_is_well_formed() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn only_the_basic_flags_of_a_service_have_no_heading() {
+        let tree = tree();
+        let create = tree.find_subcommand("service").unwrap().find_subcommand("create").unwrap();
+        let basic = create
+            .get_arguments()
+            .filter(|it| it.get_help_heading().is_none() && !it.is_hide_set());
+        let flags = Vec::from_iter(basic.filter_map(clap::Arg::get_long));
+        assert!(flags.len() <= 10, "{flags:?}");
     }
 
     /// Comments that macros put together do not get into the help.

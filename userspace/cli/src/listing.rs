@@ -63,6 +63,8 @@ impl FromStr for Format {
 pub struct Listing {
     /// Header and JSON key of each column.
     columns: &'static [(&'static str, &'static str)],
+    /// A table leaves out empty columns from this one on.
+    optional_from: usize,
     rows: Vec<Row>,
 }
 
@@ -77,7 +79,11 @@ struct Row {
 impl Listing {
     /// An empty list.
     pub fn new(columns: &'static [(&'static str, &'static str)]) -> Self {
-        Self { columns, rows: Vec::new() }
+        Self { columns, optional_from: columns.len(), rows: Vec::new() }
+    }
+
+    pub fn optional_from(self, optional_from: usize) -> Self {
+        Self { optional_from, ..self }
     }
 
     /// Adds an object; `extra` is shown in JSON only.
@@ -102,8 +108,12 @@ impl Listing {
                 align(&std::iter::once(cells(&header)).chain(rows).collect::<Vec<_>>())
             }
             (false, Format::Table) => {
-                let header = self.columns.iter().map(|&(header, _)| header.to_owned()).collect();
-                let rows = rows.map(|row| row.cells.clone());
+                let is_used = |at: usize| self.rows.iter().any(|row| !row.cells[at].is_empty());
+                let shown = Vec::from_iter(
+                    (0..self.columns.len()).filter(|at| *at < self.optional_from || is_used(*at)),
+                );
+                let header = shown.iter().map(|at| self.columns[*at].0.to_owned()).collect();
+                let rows = rows.map(|row| shown.iter().map(|at| row.cells[*at].clone()).collect());
                 table(&std::iter::once(header).chain(rows).collect::<Vec<_>>())
             }
         }

@@ -1,10 +1,11 @@
 //! Registry credentials of the Docker client: `docker login` works for `shoal`, too.
 //!
 //! Reads `config.json` in the directory that `DOCKER_CONFIG` names, or in `~/.docker`; where that
-//! leaves logins to a helper program, asks it. `DOCKER_AUTH_CONFIG` may hold logins, too. Writes
-//! nothing.
+//! leaves logins to a helper program, asks it. `DOCKER_AUTH_CONFIG` may hold logins, too.
 //!
 //! Source: docker/cli, `cli/config`; docker-credential-helpers.
+
+mod store;
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -17,6 +18,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use serde::Deserialize;
 use serde_json::Value;
 use shoal_api::{PullOptions, Reference, text};
+
+pub use self::store::{LoginArgs, Registry, log_in, log_out};
 
 /// What Docker's client calls its own registry.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
@@ -103,29 +106,44 @@ pub fn of_image(image: &str) -> anyhow::Result<Option<PullOptions>> {
     {
         return Ok(Some(login));
     }
-    let directory = std::env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".docker"));
-    directory.or_else(home).map_or(Ok(None), |directory| in_directory(&directory, name.domain()))
+    directory().map_or(Ok(None), |directory| in_directory(&directory, name.domain()))
+}
+
+fn directory() -> Option<PathBuf> {
+    let named = std::env::var_os("DOCKER_CONFIG").filter(|it| !it.is_empty()).map(PathBuf::from);
+    named.or_else(|| Some(std::env::home_dir()?.join(".docker")))
 }
 
 fn in_directory(directory: &Path, registry: &str) -> anyhow::Result<Option<PullOptions>> {
     let path = directory.join("config.json");
-    let bytes = match std::fs::read(&path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        read => read.with_context(|| format!("cannot read {}", path.display()))?,
-    };
-    find(&bytes, &path.display().to_string(), registry)
+    find(&read(&path)?, &path.display().to_string(), registry)
+}
+
+/// A missing file is an empty one.
+fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
+        read => read.with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// The registry settings, and the whole document.
+fn parse(text: &[u8]) -> anyhow::Result<(File, Value)> {
+    let text = text::decode(text)?;
+    let fields = serde_json::from_str(if text.trim().is_empty() { "{}" } else { &text })?;
+    let document = Value::Object(fields);
+    Ok((serde_json::from_value(without_nulls(document.clone()))?, document))
+}
+
+/// A registry's key in the file.
+fn key_of(registry: &str) -> &str {
+    if registry == "docker.io" { DOCKER_HUB } else { registry }
 }
 
 /// * `from` - where the text is from.
 fn find(text: &[u8], from: &str, registry: &str) -> anyhow::Result<Option<PullOptions>> {
-    let text = text::decode(text).with_context(|| format!("cannot read {from}"))?;
-    let file = if text.trim().is_empty() { "{}" } else { &text };
-    let file: File = serde_json::from_str(file)
-        .map(without_nulls)
-        .and_then(serde_json::from_value)
-        .with_context(|| format!("cannot read {from}"))?;
-    let key = if registry == "docker.io" { DOCKER_HUB } else { registry };
+    let (file, _) = parse(text).with_context(|| format!("cannot read {from}"))?;
+    let key = key_of(registry);
     let same = || file.auths.iter().find(|(name, _)| host(name) == host(key));
     let written = file.auths.get_key_value(key).or_else(same);
     let login = if let Some(helper) = file.helper(key) {
@@ -160,27 +178,30 @@ fn host(name: &str) -> &str {
     name.split('/').next().unwrap_or(name)
 }
 
+/// Runs a credential helper. It prints its errors to standard output.
+fn run_helper(program: &str, verb: &str, input: &str) -> anyhow::Result<String> {
+    let mut helper = Command::new(program)
+        .arg(verb)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()?;
+    helper.stdin.take().context("stdin is a pipe")?.write_all(input.as_bytes())?;
+    let output = helper.wait_with_output()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    ensure!(output.status.success(), "{}", text.trim());
+    Ok(text.into_owned())
+}
+
 /// Asks a helper; one that has no login says so with its exit code.
 fn ask(program: &str, registry: &str) -> Option<Auth> {
-    let asked = || -> anyhow::Result<Answer> {
-        let mut helper = Command::new(program)
-            .arg("get")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()?;
-        helper.stdin.take().context("stdin is a pipe")?.write_all(registry.as_bytes())?;
-        let output = helper.wait_with_output()?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        ensure!(output.status.success(), "{}", said.trim());
-        Ok(serde_json::from_str(&said)?)
-    };
+    let asked = || anyhow::Ok(serde_json::from_str(&run_helper(program, "get", registry)?)?);
     let Answer { username, secret } = match asked() {
         Ok(answer) => answer,
         Err(error) => {
             // An image that everybody may have needs no login.
             if error.to_string() != NONE_THERE {
-                eprintln!("WARNING: {program} gives no login for {registry}: {error}");
+                eprintln!("WARNING: {program} returned no credentials for {registry}: {error}");
             }
             return None;
         }

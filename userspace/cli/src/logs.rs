@@ -12,14 +12,14 @@ use shoal_api::{
     LogMessage, LogOptions, LogSelector, LogStream, Node, Shared, SubscribeLogsRequest, Task,
     TaskSpec, escape,
 };
+use shoal_docker_model::resolve::{ResolveError, resolve};
+use shoal_docker_model::time;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::client::Client;
 use super::human::{now_ns, rfc3339};
-use super::instant;
 use super::listing::short;
-use super::resolve::{ResolveError, resolve};
 
 /// How long a cluster may be without a leader while its logs are followed.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -90,7 +90,7 @@ struct Names {
 /// There is no such service or task, or what the daemon answered.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let since_ns = match &args.since {
-        Some(text) => instant::parse(text, now_ns()).map_err(anyhow::Error::msg)?,
+        Some(text) => time::past(text, now_ns()).map_err(anyhow::Error::msg)?,
         None => 0,
     };
     let (selector, spec) = selector(client, &args.name).await?;
@@ -136,7 +136,7 @@ fn readable(spec: &TaskSpec, raw: bool) -> anyhow::Result<Option<&'static str>> 
 
 async fn selector(client: &Client, name: &str) -> anyhow::Result<(LogSelector, TaskSpec)> {
     let services = client.services().await?;
-    match resolve(name, &services) {
+    let hint = match resolve(name, &services) {
         Ok(service) => {
             let service_ids = vec![service.id.clone()];
             let spec = service.spec.as_ref().and_then(|spec| spec.task.clone());
@@ -144,15 +144,15 @@ async fn selector(client: &Client, name: &str) -> anyhow::Result<(LogSelector, T
             return Ok((LogSelector { service_ids, ..LogSelector::default() }, spec));
         }
         Err(ambiguous @ ResolveError::Ambiguous { .. }) => return Err(ambiguous.into()),
-        Err(ResolveError::Unknown { .. }) => {}
-    }
+        Err(ResolveError::Unknown { hint, .. }) => hint,
+    };
     match resolve(name, &client.tasks().await?) {
         Ok(task) => {
             let task_ids = vec![task.id.clone()];
             let spec = task.spec.clone().map(Shared::into_inner).unwrap_or_default();
             Ok((LogSelector { task_ids, ..LogSelector::default() }, spec))
         }
-        Err(ResolveError::Unknown { .. }) => bail!("no such task or service: {name}"),
+        Err(ResolveError::Unknown { .. }) => bail!("no such task or service: {name}{hint}"),
         Err(ambiguous) => Err(ambiguous.into()),
     }
 }

@@ -180,7 +180,7 @@ pub fn body(bytes: impl Into<Bytes>) -> Body {
 fn parse(body: &[u8]) -> Result<Value> {
     match body.is_empty() {
         true => Ok(Value::Null),
-        false => serde_json::from_slice(body).context("the node answers with no JSON"),
+        false => serde_json::from_slice(body).context("the node's response is not JSON"),
     }
 }
 

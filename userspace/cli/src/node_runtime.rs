@@ -1,6 +1,7 @@
 //! The runtimes of the cluster's nodes: this host's by its daemon, the others through the managers.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use anyhow::{Result, bail};
 use futures::stream::BoxStream;
@@ -9,8 +10,8 @@ use prost::Message as _;
 use shoal_api::runtime_client::RuntimeClient;
 use shoal_api::{
     CheckTasksRequest, CheckTasksResponse, ExportVolumeRequest, Finding, ImportVolumeRequest,
-    ListVolumesRequest, ListVolumesResponse, Node, NodeState, RemoveVolumeRequest,
-    RemoveVolumeResponse, TaskSpec, Volume, VolumePiece, escape,
+    ListSocketsRequest, ListSocketsResponse, ListVolumesRequest, ListVolumesResponse, Node,
+    NodeState, RemoveVolumeRequest, RemoveVolumeResponse, TaskSpec, Volume, VolumePiece, escape,
 };
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -70,6 +71,16 @@ impl<'a> NodeRuntime<'a> {
             None => self.own().await?.list_volumes(request).await?.into_inner(),
         };
         Ok(response.volumes.into_iter().filter(|volume| is_word(&volume.name)).collect())
+    }
+
+    pub async fn sockets(&self, request: ListSocketsRequest) -> Result<Vec<SocketAddr>> {
+        let response: ListSocketsResponse = match self.proxy().await? {
+            Some(mut api) => api.runtime("ListSockets", &request).await?,
+            None => {
+                self.own().await?.list_sockets(request).await.map_err(needs_upgrade)?.into_inner()
+            }
+        };
+        Ok(response.addrs.iter().filter_map(|it| it.parse().ok()).collect())
     }
 
     /// Removes a volume, unless a task has begun to use it since it was listed.

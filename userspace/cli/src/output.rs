@@ -73,7 +73,7 @@ pub fn say(text: &str) {
     let mut stdout = std::io::stdout().lock();
     if let Err(error) = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
         if error.kind() != ErrorKind::BrokenPipe {
-            eprintln!("cannot write the answer: {error}");
+            eprintln!("cannot write the output: {error}");
             std::process::exit(1);
         }
         std::process::exit(0);

@@ -79,6 +79,7 @@ pub fn service(service: &ServiceOverview) -> Value {
         "Ports": publish::show(&service.ports),
         "RunningTasks": service.running_tasks,
         "DesiredTasks": service.desired_tasks,
+        "Backends": service.backends.map(|it| json!({ "Ready": it.ready, "Total": it.total })),
         "Usage": service.usage.as_ref().map(usage),
         "IngressPackets": service.ingress.as_ref().map(|it| it.packets),
         "IngressBytes": service.ingress.as_ref().map(|it| it.bytes),

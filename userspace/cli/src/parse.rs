@@ -30,14 +30,15 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     shoal_api::size::parse(text)
         .ok()
         .filter(is_whole)
-        .ok_or_else(|| format!("invalid size: '{text}'"))
+        .ok_or_else(|| format!("invalid size: '{text}': use one such as 512M or 1.5G"))
 }
 
 /// As [`bytes`], and -1 for no limit.
 pub fn bytes_or_unlimited(text: &str) -> Result<i64, String> {
     match text {
         "-1" => Ok(-1),
-        text => i64::try_from(bytes(text)?).map_err(|_| format!("invalid size: '{text}'")),
+        text => i64::try_from(bytes(text)?)
+            .map_err(|_| format!("invalid size: '{text}': use one such as 512M or 1.5G")),
     }
 }
 
@@ -262,7 +263,11 @@ mod tests {
         check("1.5GiB", 3 << 29);
         check("1 g", 1 << 30);
         for bad in ["0.5", "", "m", "-1", "1x", "1i", "9999999p", "1..5m"] {
-            assert_eq!(bytes(bad), Err(format!("invalid size: '{bad}'")), "{bad}");
+            assert_eq!(
+                bytes(bad),
+                Err(format!("invalid size: '{bad}': use one such as 512M or 1.5G")),
+                "{bad}"
+            );
         }
         assert_eq!(bytes_or_unlimited("-1"), Ok(-1));
         assert_eq!(bytes_or_unlimited("1k"), Ok(1024));

@@ -10,7 +10,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
 /// Why an existing file is not replaced.
 pub fn already(file: &Path) -> String {
-    format!("{} exists already: give another name, or --force to replace it", file.display())
+    format!("{} already exists: use another name, or --force to replace it", file.display())
 }
 
 /// A file that does not have its name yet, and goes unless it gets it.

@@ -94,7 +94,7 @@ fn short(text: &str) -> Result<Vec<PortConfig>, String> {
     let published = range("published", published)?;
     if published.len() != targets.len() {
         return Err(format!(
-            "the ranges {}-{} and {}-{} are not equally long",
+            "the ranges {}-{} and {}-{} differ in length",
             published.start(),
             published.end(),
             targets.start(),
@@ -272,7 +272,7 @@ mod tests {
         refused("70000:80", "invalid published port '70000': use a number from 1 to 65535");
         refused("8080:0", "invalid target port '0': use a number from 1 to 65535");
         refused("80/icmp", "invalid protocol 'icmp': use tcp or udp");
-        refused("8080-8081:80", "the ranges 8080-8081 and 80-80 are not equally long");
+        refused("8080-8081:80", "the ranges 8080-8081 and 80-80 differ in length");
         refused("82-80", "invalid target port range '82-80': it ends before it starts");
         refused("127.0.0.1:80", "the published port is missing: use 127.0.0.1:PUBLISHED:80");
         assert!(parse("localhost:8080:80").unwrap_err().starts_with("invalid IP \"localhost\""));

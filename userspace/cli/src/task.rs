@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use shoal_api::{Node, NodeState, Service, Task, TaskState};
+use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::{ago, capitalized, now_ns};
 use crate::image::without_digest;
 use crate::listing::{Format, Listing, Output, short};
@@ -100,12 +101,19 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Drain(args) => drain::run(client, args, true).await,
         Verb::Resume(args) => drain::run(client, args, false).await,
         Verb::Inspect { format, tasks: words } => {
-            let mut tasks = client.tasks().await?;
+            let mut tasks = client.tasks_and_forwarders(&[], &[]).await?;
             sort(&mut tasks);
-            inspect::print(&words, &tasks, format.as_ref())
+            let networks =
+                client.networks().await?.into_iter().map(|it| (it.id.clone(), it)).collect();
+            let found = Vec::from_iter(words.iter().map(|word| resolve(word, &tasks)));
+            let documents =
+                Vec::from_iter(found.iter().flatten().map(|it| inspect::task(it, &networks)));
+            say(&inspect::formatted(&documents, format.as_ref())?);
+            Ok(found.into_iter().try_for_each(|it| it.map(drop))?)
         }
         Verb::Ls(list) => {
-            let (tasks, nodes) = (client.tasks().await?, client.nodes().await?);
+            let (tasks, nodes) =
+                (client.tasks_and_forwarders(&[], &[]).await?, client.nodes().await?);
             let services = client.services().await?;
             say(&show(tasks, &nodes, &services, &list)?);
             Ok(())
@@ -119,7 +127,13 @@ fn sort(tasks: &mut [Task]) {
         let created = task.meta.as_ref().map_or(0, |meta| meta.created_at_ns);
         let node = if task.slot == 0 { task.node_id.clone() } else { String::new() };
         let newest = std::cmp::Reverse((created, task.version()));
-        (task.service_name.clone(), task.slot, node, newest)
+        (
+            task.service_name.clone(),
+            task.external_backend().map(str::to_owned),
+            task.slot,
+            node,
+            newest,
+        )
     };
     tasks.sort_by_cached_key(key);
 }
@@ -201,13 +215,14 @@ impl<'a> Names<'a> {
         };
         let own = if self.no_resolve { &task.service_id } else { &task.service_name };
         match is_global {
+            _ if task.is_forwarder() => format!("{own}.{}", task.place()),
             true => format!("{own}.{}", task.node_id),
             false => format!("{own}.{}", task.slot),
         }
     }
 }
 
-fn is_wanted(task: &Task, filters: &Filters<'_>, names: &Names<'_>) -> bool {
+fn is_wanted(task: &Task, filters: &Filters, names: &Names<'_>) -> bool {
     let service = names.services.get(task.service_id.as_str());
     let spec = service.and_then(|service| service.spec.as_ref());
     let none = BTreeMap::new();
@@ -232,7 +247,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
     let mut previous = None;
     for task in &tasks {
         let name = names.task(task);
-        let place = (&task.service_id, name.clone());
+        let place = (&task.service_id, name.clone(), task.is_forwarder().then_some(&task.node_id));
         let is_older = previous.as_ref() == Some(&place);
         previous = Some(place);
         let indent = if is_older { " \\_ " } else { "" };
@@ -248,7 +263,10 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
         let cells = vec![
             id,
             format!("{indent}{name}"),
-            container.map(|spec| without_digest(&spec.image)).unwrap_or_default(),
+            match task.is_forwarder() {
+                true => "(external)".to_owned(),
+                false => container.map(|spec| without_digest(&spec.image)).unwrap_or_default(),
+            },
             names.node(task).to_owned(),
             capitalized(task.desired_state().word()),
             format!("{state} {}{mark}", ago(status.timestamp_ns, now_ns)),
@@ -263,6 +281,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
             ("Slot", task.slot.into()),
             ("Canary", is_canary.into()),
             ("Traffic", task.traffic().unwrap_or_default().into()),
+            ("Backend", task.external_backend().unwrap_or_default().into()),
             ("PID", status.pid.into()),
         ];
         listing.push(&task.id, cells, extra);

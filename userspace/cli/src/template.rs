@@ -314,12 +314,12 @@ mod tests {
         };
         check("{{.ID", "no }} in \"{{.ID\"");
         check("{{range .Tasks}}", "no {{end}} for {{range .Tasks}}");
-        check("{{end}}", "{{end}} ends nothing");
+        check("{{end}}", "unexpected {{end}}");
         check("{{ID}}", "function \"ID\" is not known, fields begin with a dot: {{.ID}}");
-        check("{{.A..B}}", "\".A..B\" is no field");
+        check("{{.A..B}}", "\".A..B\" is not a field");
         check("{{break}}", "{{break}} outside {{range}}");
-        check("{{}}", "nothing is asked for in {{}}");
-        check("{{.A | .B}}", "a pipe leads to a function, not to \".B\"");
+        check("{{}}", "missing value in {{}}");
+        check("{{.A | .B}}", "expected a function after the pipe, not \".B\"");
         check("{{(.A}}", "a bracket is not closed in {{(.A}}");
         check("{{\"a}}", "no }} in \"{{\\\"a}}\"");
         let deep = format!("{{{{{}.A{}}}}}", "(".repeat(1_000), ")".repeat(1_000));

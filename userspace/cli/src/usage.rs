@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, Error, ErrorKind};
+use shoal_api::suggest;
 
 use crate::service::Later;
 
@@ -15,7 +16,7 @@ use crate::service::Later;
 pub const EXIT_CODE: u8 = 125;
 
 /// Docker's commands that have another name here, and what has their place.
-const DOCKERS: [(&str, &str); 23] = [
+const DOCKERS: [(&str, &str); 22] = [
     ("create", "`shoal service create`"),
     ("deploy", "`shoal stack deploy`"),
     ("exec", "`shoal task exec`"),
@@ -23,7 +24,6 @@ const DOCKERS: [(&str, &str); 23] = [
     ("inspect", "`shoal service inspect`, or that of another kind of object"),
     ("kill", "`shoal service scale NAME=0`"),
     ("load", "`shoal image load`"),
-    ("login", "`docker login`, and `shoal service create --with-registry-auth`"),
     ("logs", "`shoal service logs`"),
     ("ls", "`shoal service ls`"),
     ("port", "`shoal service inspect --pretty`"),
@@ -34,9 +34,9 @@ const DOCKERS: [(&str, &str); 23] = [
     ("rmi", "`shoal image rm`"),
     ("run", "`shoal service create`"),
     ("start", "`shoal service scale`"),
-    ("status", "`shoal info`"),
+    ("status", "`shoal doctor` or `shoal info`"),
     ("stop", "`shoal service scale NAME=0`"),
-    ("swarm", "its commands without that word, as `shoal init` and `shoal join`"),
+    ("swarm", "the same commands at the top level, such as `shoal init` and `shoal join`"),
     ("system", "`shoal info` and `shoal image prune`"),
     ("version", "`shoal --version`, or `shoal info` for the daemon's"),
 ];
@@ -62,10 +62,49 @@ pub fn report(error: &Error, shoal: &Command) -> ExitCode {
         }
         _ => {
             let command = command(shoal, typed(error, std::env::args_os()));
-            eprintln!("{}\nSee '{command} --help'.", sentence(error, &command));
+            eprintln!(
+                "{}\nSee '{command} --help'.",
+                sentence(error, &command) + &hint(error, shoal, &command)
+            );
             ExitCode::from(EXIT_CODE)
         }
     }
+}
+
+/// What users of `docker run` or `kubectl` type, and the form that Shoal has.
+const OTHER_FORMS: [(&str, &str, &str); 10] = [
+    ("shoal service create", "-v", "--mount type=volume,src=NAME,dst=PATH"),
+    ("shoal service create", "--volume", "--mount type=volume,src=NAME,dst=PATH"),
+    ("shoal service create", "--memory", "--limit-memory"),
+    ("shoal service create", "--cpus", "--limit-cpu"),
+    ("shoal service update", "-e", "--env-add"),
+    ("shoal service update", "-f", "--force"),
+    ("shoal service update", "-p", "--publish-add"),
+    ("shoal node", "drain", "shoal node update --availability drain NODE"),
+    ("shoal node", "cordon", "shoal node update --availability pause NODE"),
+    ("shoal node", "uncordon", "shoal node update --availability active NODE"),
+];
+
+/// A line with the nearest flag or command, if the typed one is unknown.
+fn hint(error: &Error, shoal: &Command, command: &str) -> String {
+    let verb =
+        command.split(' ').skip(1).try_fold(shoal, Command::find_subcommand).unwrap_or(shoal);
+    let flags = verb.get_arguments().filter(|it| !it.is_hide_set()).filter_map(clap::Arg::get_long);
+    let verbs = verb.get_subcommands().filter(|it| !it.is_hide_set()).map(Command::get_name);
+    let (typed, dashes, names): (_, _, Vec<&str>) = match error.kind() {
+        ErrorKind::UnknownArgument => (ContextKind::InvalidArg, "--", flags.collect()),
+        ErrorKind::InvalidSubcommand => (ContextKind::InvalidSubcommand, "", verbs.collect()),
+        _ => return String::new(),
+    };
+    let typed = error.get(typed).map(text).unwrap_or_default();
+    if command == "shoal" && DOCKERS.iter().any(|it| it.0 == typed) {
+        return String::new();
+    }
+    let known =
+        OTHER_FORMS.iter().find(|it| (it.0, it.1) == (command, &typed)).map(|it| it.2.into());
+    let nearest =
+        || Some(format!("{dashes}{}", suggest::nearest(typed.trim_start_matches('-'), names)?));
+    known.or_else(nearest).map(|it| format!("\nDid you mean `{it}`?")).unwrap_or_default()
 }
 
 fn sentence(error: &Error, command: &str) -> String {
@@ -199,6 +238,20 @@ mod tests {
     }
 
     #[test]
+    fn the_nearest_flag_or_command_is_suggested() {
+        for (command, typed, meant) in [
+            ("shoal service update", "--env", "--env-add"),
+            ("shoal service create", "--replcas", "--replicas"),
+            ("shoal service create", "-v", "--mount"),
+            ("shoal node", "drain", "--availability drain"),
+            ("shoal", "docter", "doctor"),
+        ] {
+            let error = Cli::try_parse_from(command.split(' ').chain([typed])).err().unwrap();
+            assert!(hint(&error, &Cli::command(), command).contains(meant), "{typed}");
+        }
+    }
+
+    #[test]
     fn a_missing_argument_names_the_command() {
         check(
             &["service", "create"],
@@ -214,7 +267,7 @@ mod tests {
 
     #[test]
     fn dockers_commands_lead_to_those_that_have_their_place() {
-        let hint = "its commands without that word, as `shoal init` and `shoal join`";
+        let hint = "the same commands at the top level, such as `shoal init` and `shoal join`";
         let expected = format!("shoal: 'swarm' is not a shoal command. Use {hint}.");
         check(&["swarm", "init"], &expected);
         for (word, instead) in DOCKERS {

@@ -26,12 +26,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
+use crate::bpf::sys;
+use crate::bpf_maps::inner_maps::provide_tags;
+use crate::bpf_maps::maps::{failed, open};
+use crate::bpf_maps::tables::Settings;
 use crate::error::Error;
-use crate::inner_maps::provide_tags;
-use crate::maps::{failed, open};
 use crate::options::Options;
-use crate::sys;
-use crate::tables::Settings;
 
 /// Between two rounds, and so the timeout of a probe.
 const TICK: Duration = Duration::from_secs(1);
@@ -248,7 +248,7 @@ impl Prober {
                 self.paths.set(PathField::Lease, number, lease)?;
             }
             if state != before && state != PathState::Probing {
-                info!(peer = %peer.address, ?state, "tunnel bypass changed");
+                info!(peer = %peer.address, ?state, "tunnel bypass state changed");
             }
         }
         Ok(())

@@ -9,18 +9,18 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
 
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{Address, EGRESS, Endpoint, Mac};
+use shoal_datapath::abi::{Address, EGRESS, Endpoint, FORWARDER, Mac};
 use shoal_datapath::wire::ip::WITHIN;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::{TaskLink, TaskPort};
 use tracing::{debug, info, warn};
 
+use crate::attach::links::{program_on, task_link};
 use crate::error::Error;
-use crate::links::{program_on, task_link};
+use crate::host::loopback::LOOPBACK;
+use crate::host::mtu::Mtus;
+use crate::host::net::{Interface, Net, TaskSide, failed};
 use crate::load::Dataplane;
-use crate::loopback::LOOPBACK;
-use crate::mtu::Mtus;
-use crate::net::{Interface, Net, TaskSide, failed};
 
 /// Name of an interface as the task sees it.
 fn task_interface(link: &TaskLink) -> String {
@@ -35,7 +35,7 @@ const WITHIN6: Ipv6Addr = {
 
 /// What ended tasks were known by.
 #[derive(Default)]
-struct Ended {
+pub(crate) struct Ended {
     /// To their clients: network and address.
     clients: BTreeSet<(u32, Address)>,
     /// On the way to external networks: the MAC of each that had one.
@@ -43,7 +43,7 @@ struct Ended {
 }
 
 impl Ended {
-    fn add(&mut self, mac: Mac, endpoint: &Endpoint) {
+    pub(crate) fn add(&mut self, mac: Mac, endpoint: &Endpoint) {
         self.clients.insert((endpoint.vni, endpoint.address));
         if endpoint.flags & EGRESS != 0 {
             self.leavers.insert(mac);
@@ -79,7 +79,7 @@ impl Dataplane {
         if held {
             self.drop_endpoints_of(host.index, Some(link.mac), &mut Ended::default())?;
         }
-        self.net.set_up(host.index).await.map_err(failed(&name, "set it up"))?;
+        self.net.set_up(host.index).await.map_err(failed(&name, "set the link up"))?;
         let address6 = configure(&inside, link, host_mac, self.mtus(link)).await?;
         let endpoint = Endpoint {
             address: address_bytes(link.address),
@@ -111,6 +111,9 @@ impl Dataplane {
         let own = all.iter().filter(|it| self.options.is_of_task(task_id, &it.name, &it.alias));
         let own: Vec<Interface> = own.filter(|it| !kept.contains(&it.name)).cloned().collect();
         let mut ended = Ended::default();
+        if own.is_empty() {
+            self.drop_forwarder(task_id, &mut ended)?;
+        }
         for host in own {
             self.drop_endpoints_of(host.index, None, &mut ended)?;
             self.net.remove(host.index).await?;
@@ -149,9 +152,13 @@ impl Dataplane {
         Ok(None)
     }
 
-    fn mtus(&self, link: &TaskLink) -> Mtus {
-        // What a task answers to clients must also fit the uplink that leads to them.
-        let carried = if link.vni == 0 { self.uplinks.least_mtu() } else { self.uplinks.mtu() };
+    /// What a task answers to clients must also fit the uplink that leads to them.
+    pub(crate) fn carried_mtu(&self, link: &TaskLink) -> u32 {
+        if link.vni == 0 { self.uplinks.least_mtu() } else { self.uplinks.mtu() }
+    }
+
+    pub(crate) fn mtus(&self, link: &TaskLink) -> Mtus {
+        let carried = self.carried_mtu(link);
         let paths = self.wanted.as_ref().and_then(|plan| plan.encryption.task_paths());
         Mtus::of(link, carried, self.options.data_path_addr.is_ipv4(), paths)
     }
@@ -164,13 +171,13 @@ impl Dataplane {
     ) -> Result<Interface, Error> {
         let mtu = self.mtus(link).host;
         let task = TaskSide { netns, name: &task_interface(link), mac: link.mac };
-        self.net.add_veth(name, mtu, &task).await.map_err(failed(name, "make it"))?;
+        self.net.add_veth(name, mtu, &task).await.map_err(failed(name, "create it"))?;
         let missing = || Error::Missing { interface: name.into() };
         let host = self.net.by_name(name).await?.ok_or_else(missing)?;
         let alias = self.options.alias(&link.task_id, link.interface);
-        self.net.set_alias(host.index, &alias).await.map_err(failed(name, "name it"))?;
+        self.net.set_alias(host.index, &alias).await.map_err(failed(name, "set its alias"))?;
         if let Err(error) = self.net.no_own_address(host.index).await {
-            warn!(%error, interface = name, "the kernel gives it an IPv6 address of its own");
+            warn!(%error, interface = name, "failed to disable IPv6 address generation on the host veth");
         }
         Ok(host)
     }
@@ -207,7 +214,7 @@ impl Dataplane {
             outside = self.tables.drop_snat(&ended.leavers)?;
         }
         if clients + outside > 0 {
-            debug!(clients, outside, "flows of ended tasks forgotten");
+            debug!(clients, outside, "removed the flows of terminated tasks");
         }
         Ok(())
     }
@@ -217,7 +224,11 @@ impl Dataplane {
         let ours = self.task_interfaces().await?;
         let mut ended = Ended::default();
         for (mac, endpoint) in self.tables.endpoints() {
-            if !ours.iter().any(|interface| interface.index == endpoint.ifindex) {
+            let is_there = match endpoint.ifindex {
+                FORWARDER => self.is_forwarder(mac, &endpoint),
+                index => ours.iter().any(|interface| interface.index == index),
+            };
+            if !is_there {
                 self.tables.drop_endpoint(mac)?;
                 ended.add(mac, &endpoint);
             }
@@ -230,19 +241,23 @@ impl Dataplane {
     /// may ask for them only after the first plan.
     pub(crate) fn adopt_endpoints(&mut self, tasks: &[Interface]) {
         let known = |endpoint: &Endpoint| {
-            tasks.iter().any(|interface| {
-                interface.index == endpoint.ifindex && interface.mac == Some(endpoint.gateway)
-            })
+            endpoint.ifindex == FORWARDER
+                || tasks.iter().any(|interface| {
+                    interface.index == endpoint.ifindex && interface.mac == Some(endpoint.gateway)
+                })
         };
         match self.tables.adopt_endpoints(&self.pins.old_maps(), known) {
-            Ok(tasks) => debug!(tasks, "tasks of another release taken over"),
-            Err(error) => warn!(%error, "tasks of another release must be attached again"),
+            Ok(tasks) => debug!(tasks, "adopted tasks of another release"),
+            Err(error) => {
+                warn!(%error, "failed to adopt the previous release's endpoints; tasks will be reattached");
+            }
         }
     }
 
     /// The host's sides of all tasks' veths.
     pub(crate) async fn task_interfaces(&self) -> Result<Vec<Interface>, Error> {
         let known = self.tables.endpoints().into_values().map(|endpoint| endpoint.ifindex);
+        let known = known.filter(|index| *index != FORWARDER);
         let mut all = completed(&self.net, self.net.interfaces().await?, known.collect()).await?;
         all.retain(|interface| self.options.is_alias(&interface.alias));
         Ok(all)
@@ -264,7 +279,7 @@ async fn completed(
 }
 
 /// What an address of a task or a gateway has in common with the others of its network.
-fn prefix(address: Ipv6Addr) -> [u8; 12] {
+pub(crate) fn prefix(address: Ipv6Addr) -> [u8; 12] {
     std::array::from_fn(|at| address.octets()[at])
 }
 
@@ -286,19 +301,19 @@ async fn configure(
 ) -> Result<Option<Ipv6Addr>, Error> {
     let missing = |interface: &str| Error::Missing { interface: interface.into() };
     let lo = inside.by_name(LOOPBACK).await?.ok_or_else(|| missing(LOOPBACK))?;
-    inside.set_up(lo.index).await.map_err(failed(LOOPBACK, "set it up"))?;
+    inside.set_up(lo.index).await.map_err(failed(LOOPBACK, "set the link up"))?;
     let name = &task_interface(link);
     let eth = inside.by_name(name).await?.ok_or_else(|| missing(name))?;
     if let Some(mtu) = mtus.task.filter(|mtu| *mtu != eth.mtu) {
         inside.set_mtu(eth.index, mtu).await.map_err(failed(name, "set its MTU"))?;
     }
     if let Err(error) = inside.no_own_address(eth.index).await {
-        warn!(%error, task.id = %link.task_id, "the kernel gives the task an IPv6 address");
+        warn!(%error, task.id = %link.task_id, "failed to disable IPv6 address generation in the task");
     }
     inside
         .add_address(eth.index, link.address, link.prefix)
         .await
-        .map_err(failed(name, "give it an address"))?;
+        .map_err(failed(name, "add an address"))?;
     let mut families = vec![(link.address, link.prefix, link.gateway)];
     let mut address6 = None;
     let wanted = link.address6.or_else(|| match link.address {
@@ -318,18 +333,18 @@ async fn configure(
             }
         }
     }
-    inside.set_up(eth.index).await.map_err(failed(name, "set it up"))?;
+    inside.set_up(eth.index).await.map_err(failed(name, "set the link up"))?;
     for (address, prefix, gateway) in families {
         inside
             .add_neighbour(eth.index, gateway, gateway_mac)
             .await
-            .map_err(failed(name, "make the gateway known"))?;
+            .map_err(failed(name, "add the gateway's neighbour entry"))?;
         // Clients and external networks may have any address.
         let network = IpNetwork::new(address, prefix).ok().filter(|_| link.vni != 0);
         inside
             .add_route(eth.index, network, gateway, mtus.ipv4_route.filter(|_| address.is_ipv4()))
             .await
-            .map_err(failed(name, "give it a route"))?;
+            .map_err(failed(name, "add a route"))?;
     }
     if link.routes_by_source
         && let (IpAddr::V4(own), IpAddr::V4(gateway)) = (link.address, link.gateway)

@@ -26,7 +26,8 @@ pub enum LoadError {
         cause: io::Error,
     },
     /// The kernel lacks something that we cannot do without.
-    #[error("the kernel cannot {feature}: {}; 6.1 is the oldest that works", chain(cause.as_ref()))]
+    #[error("the kernel cannot {feature}: {}; 6.1 is the minimum supported \
+             version", chain(cause.as_ref()))]
     Feature {
         /// What it cannot do.
         feature: &'static str,
@@ -37,7 +38,7 @@ pub enum LoadError {
     #[error("no uplink: {0}")]
     Uplink(String),
     /// Another VXLAN device holds the port.
-    #[error("UDP port {port} has another VXLAN device already: choose another port or remove it")]
+    #[error("UDP port {port} is in use by another VXLAN device: choose another port or remove it")]
     VxlanPort {
         /// The port.
         port: u16,
@@ -59,7 +60,7 @@ pub enum Error {
         cause: aya::maps::MapError,
     },
     /// The object lacks a map or a program, or holds one of another kind.
-    #[error("eBPF object: {what} {name} is missing or of another kind")]
+    #[error("eBPF object: {what} {name} is missing or has the wrong type")]
     Object {
         /// `map` or `program`.
         what: &'static str,
@@ -95,7 +96,9 @@ pub enum Error {
         cause: rtnetlink::Error,
     },
     /// An interface of that name belongs to someone else.
-    #[error("interface {interface} exists and is not ours (alias {alias:?}): remove it")]
+    #[error(
+        "interface {interface} exists and is not managed by Shoal (alias {alias:?}): remove it"
+    )]
     Taken {
         /// Name of the interface.
         interface: String,
@@ -110,7 +113,7 @@ pub enum Error {
     },
     /// WireGuard cannot listen.
     #[error(
-        "another program has port {port}/udp, which WireGuard needs: stop it, or turn \
+        "another process is using port {port}/udp, which WireGuard needs: stop it, or turn \
          encryption off and choose another --wireguard-port"
     )]
     WireguardPort {
@@ -118,7 +121,7 @@ pub enum Error {
         port: u16,
     },
     /// Task and gateway addresses are of different families.
-    #[error("task address {address} and gateway {gateway} are not of one family")]
+    #[error("task address {address} and gateway {gateway} have different IP families")]
     Family {
         /// The task's address.
         address: IpAddr,
@@ -126,7 +129,10 @@ pub enum Error {
         gateway: IpAddr,
     },
     /// Another release's programs still forward, and those would tell nothing.
-    #[error("packets cannot be traced before the managers' first word after an upgrade")]
+    #[error(
+        "packets cannot be traced after an upgrade until the node has received its \
+         assignments"
+    )]
     ChangingOver,
     /// Something outside BPF and netlink failed.
     #[error("{what}: {cause}")]

@@ -26,35 +26,37 @@ use shoal_datapath::wire::protocol::frontend_index;
 use shoal_datapath::{lb::LbTables, node::NodeTables};
 use shoal_routing::keys::address_bytes;
 
+use crate::bpf::sys;
+use crate::bpf_maps::flow_table::FlowTable;
+use crate::bpf_maps::inner_maps::{Backends, SearchPins, ServiceReader};
+use crate::bpf_maps::maps::{failed, fd, io_failed, open};
+use crate::bpf_maps::rings::slots;
 use crate::error::Error;
-use crate::flow_table::FlowTable;
-use crate::inner_maps::{Backends, SearchPins, ServiceReader};
-use crate::maps::{failed, fd, io_failed, open};
-use crate::net::{Interface, Net};
+use crate::host::net::{Interface, Net};
 use crate::options::Options;
-use crate::rings::slots;
-use crate::sys;
 
 /// Why a client would not be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The two are of different families.
-    #[error("client and destination are not of one version of IP")]
+    #[error("client and destination have different IP versions")]
     Families,
     /// The managers have not said anything yet.
-    #[error("this node has no number yet: the managers have not told it what to serve")]
+    #[error("this node has not received its assignments from the managers yet")]
     NoConfig,
     /// No service has the port.
     #[error("no service publishes this port here")]
     NotPublished,
     /// The host had the port first.
-    #[error("a process of this host has the port, and gets what clients send to it")]
+    #[error("a host process is bound to the port and receives its traffic")]
     LeftToHost,
     /// The port is only screened.
-    #[error("not by the mesh, but its filters admit this client to the task on the host network")]
+    #[error(
+        "the task is on the host network, which bypasses the mesh; its filters allow this client"
+    )]
     HostNetwork,
     /// The address is another host's, or not meant to serve.
-    #[error("the address is none of this node's that serve published ports")]
+    #[error("this node serves no published ports on that address")]
     Address,
     /// No wire leads to the loopback.
     #[error("only clients on this host reach its loopback")]
@@ -63,16 +65,16 @@ pub enum Refusal {
     #[error("the task has no IPv6 address: the client is refused, and tries IPv4")]
     NoIpv6,
     /// It is in none of the service's networks.
-    #[error("the service does not allow this client, who hears nothing")]
+    #[error("the service does not allow this client, so its packets are dropped")]
     NotAllowed,
     /// A deny list has it.
-    #[error("the service's or the cluster's deny list has this client, who hears nothing")]
+    #[error("the service's or the cluster's deny list has this client, so its packets are dropped")]
     Denied,
     /// No service has the port on this address.
-    #[error("the port is published on single addresses, and on this one by no service")]
+    #[error("the port is published only on other addresses")]
     OtherAddress,
     /// Its ring is empty.
-    #[error("the service has no task that could answer")]
+    #[error("the service has no running task")]
     NoBackend,
     /// Its frontend refuses new flows.
     #[error("this node reaches none of the service's tasks, and refuses new connections")]

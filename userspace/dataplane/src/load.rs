@@ -21,34 +21,34 @@ use shoal_routing::keys::address_bytes;
 use tokio::task::JoinSet;
 use tracing::{debug, info};
 
-use crate::address_links::AddressLinks;
-use crate::addresses::Addresses;
+use crate::attach::links::{Links, program_on, task_link};
+use crate::attach::uplinks::{OF_UPLINKS, Uplinks};
+use crate::attach::xdp_trial;
+use crate::bpf::kernel_release::has_gso_decap_fix;
+use crate::bpf::object;
+use crate::bpf::pins::Pins;
+use crate::bpf::traced::{Loading, Tracing};
+use crate::bpf_maps::address_links::AddressLinks;
+use crate::bpf_maps::addresses::Addresses;
+use crate::bpf_maps::maps::take;
+use crate::bpf_maps::meter::MapMeter;
+use crate::bpf_maps::nodes::Nodes;
+use crate::bpf_maps::own_ports::{HostPorts, Shortage};
+use crate::bpf_maps::tables::Tables;
 use crate::bypass::Bypass;
 use crate::error::{Error, LoadError};
 use crate::floating::{self, FloatingIps};
-use crate::host_checks::HostChecks;
-use crate::interfaces::{HostNetwork, choose, vxlan_device, vxlan_failed};
-use crate::kernel_release::has_gso_decap_fix;
-use crate::links::{Links, program_on, task_link};
-use crate::loopback;
-use crate::maps::take;
-use crate::meter::MapMeter;
-use crate::neighbours::Neighbours;
-use crate::net::{Interface, Net};
-use crate::nodes::Nodes;
-use crate::object;
+use crate::host::host_checks::HostChecks;
+use crate::host::interfaces::{HostNetwork, choose, vxlan_device, vxlan_failed};
+use crate::host::loopback;
+use crate::host::neighbours::Neighbours;
+use crate::host::net::{Interface, Net};
+use crate::host::ports::Ports;
+use crate::host::reserved_ports::ReservedPorts;
+use crate::host::routes::OtherRoutes;
 use crate::options::{Options, XdpMode};
-use crate::own_ports::{HostPorts, Shortage};
-use crate::pins::Pins;
-use crate::ports::Ports;
-use crate::reserved_ports::ReservedPorts;
-use crate::routes::OtherRoutes;
-use crate::tables::Tables;
 use crate::takeover::{Before, make_room, put_back, undo};
-use crate::traced::{Loading, Tracing};
-use crate::uplinks::{OF_UPLINKS, Uplinks};
 use crate::wireguard::{self, Devices};
-use crate::xdp_trial;
 
 /// Names of the pinned links, without the interface's index.
 const VXLAN_LINK: &str = "vxlan-tc";
@@ -104,7 +104,7 @@ impl Dataplane {
         check_privileges()?;
         // Kernels before 5.11 count maps against this limit; later ones do not care.
         if let Err(error) = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY) {
-            debug!(%error, "cannot raise the limit of locked memory");
+            debug!(%error, "cannot raise RLIMIT_MEMLOCK");
         }
         let net = Net::open().map_err(Error::io("open a netlink socket"))?;
         let seen = HostNetwork::read(&net, &options).await?;
@@ -237,7 +237,7 @@ impl Dataplane {
                 Err(error) if self.net.by_index(interface.index).await?.is_some() => {
                     return Err(error.into());
                 }
-                Err(error) => debug!(%error, "a task ended meanwhile"),
+                Err(error) => debug!(%error, "a task exited concurrently"),
             }
         }
         let attach = |program, link, interface| {
@@ -247,7 +247,7 @@ impl Dataplane {
         // Not before: without the program, what anyone sends to the port would reach the stack as
         // a neighbour's packet.
         let up = self.net.set_up(self.vxlan.index).await;
-        up.map_err(|error| vxlan_failed(error, &self.options, "set it up"))?;
+        up.map_err(|error| vxlan_failed(error, &self.options, "set the link up"))?;
         anew += wireguard::attach_all(&self.net, &self.options, &self.links).await?;
         let host = loopback::find(&self.net).await?;
         anew += attach(programs::HOST_TC, HOST_LINK, &host)?;
@@ -283,7 +283,7 @@ impl Dataplane {
     }
 
     pub(crate) fn chosen(&self) -> Vec<(String, String)> {
-        let tc = self.links.lock().tc().map_or("not attached yet", crate::links::Tc::word);
+        let tc = self.links.lock().tc().map_or("not attached yet", crate::attach::links::Tc::word);
         let [uplinks, xdp, replies] = self.uplinks.chosen();
         let pairs = [
             ("xdp", xdp),

@@ -10,17 +10,20 @@ use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
 use shoal_routing::encryption::Wireguard;
-use shoal_routing::lower::{BypassReader, Filter, FloatingReport, ProbeResponses, Watchdog};
+use shoal_routing::lower::{
+    BypassReader, Filter, FloatingReport, ProbeResponses, Server, Watchdog,
+};
 use shoal_routing::meter::Meter;
 use shoal_routing::{Lower, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
+use crate::attach::xdp_trial;
+use crate::bpf::sys;
+use crate::bpf::traced::Loading;
 use crate::error::{Error, LoadError};
 use crate::load::Dataplane;
 use crate::options::ReplyMode;
 use crate::takeover::former_rings;
-use crate::traced::Loading;
-use crate::{sys, xdp_trial};
 
 /// Of so many comparisons with the kernel, one takes the whole of the big maps. It costs tens of
 /// milliseconds, and finds what somebody else has added there.
@@ -81,9 +84,14 @@ impl Lower for Dataplane {
         let attached = self.refresh_interfaces().await.map_err(plain)?;
         xdp_trial::prepare_next_boot(&self.pins, &self.uplinks);
         if attached > 0 {
-            warn!(attached, "programs were not attached any more: repaired");
+            warn!(attached, "reattached BPF programs that were detached");
         }
         self.sweep_endpoints().await?;
+        if let Some(sweep) = self.tables.bindings.sweep() {
+            let meter = Arc::clone(&self.meter);
+            // Neither a plan nor the daemon's exit must wait for it. The next resync tries again.
+            let _ = std::thread::Builder::new().spawn(move || meter.sweep_bindings(sweep));
+        }
         let mut steps = 0;
         if let Some(wanted) = self.wanted.clone() {
             if self.ports.leaves_any() {
@@ -95,7 +103,7 @@ impl Lower for Dataplane {
             self.held = Some(self.read_known(known.as_ref())?);
             steps = self.apply(&wanted).await?;
             if steps > 0 {
-                warn!(steps, "the kernel held something else than the plan: repaired");
+                warn!(steps, "repaired BPF maps that had drifted");
             }
         }
         self.repaired += (attached + steps) as u64;
@@ -104,6 +112,14 @@ impl Lower for Dataplane {
 
     async fn attach(&mut self, link: &TaskLink, netns: BorrowedFd<'_>) -> Result<TaskPort, Error> {
         self.attach_task(link, netns).await
+    }
+
+    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), Error> {
+        self.put_forwarder(link, server)
+    }
+
+    fn end_sessions(&mut self, task_id: &str) -> Result<(), Error> {
+        self.drop_sessions(task_id)
     }
 
     async fn detach(&mut self, task_id: &str, kept: &[u8]) -> Result<(), Error> {
@@ -163,7 +179,8 @@ impl Lower for Dataplane {
     }
 
     fn troubles(&self) -> Vec<String> {
-        let refused = self.tables.packets(Reason::TaskNoPort).unwrap_or_default();
+        let packets = |reason| self.tables.packets(reason).unwrap_or_default();
+        let refused = packets(Reason::TaskNoPort) + packets(Reason::ExternalNoPort);
         let shortage = self.shortage.lock().trouble(refused, Instant::now());
         let of_ports =
             shortage.into_iter().chain(self.ports.troubles()).chain(self.reserved_ports.trouble());
@@ -192,7 +209,7 @@ impl Dataplane {
         self.read_known(None)
     }
 
-    /// The same; see [`Tables::read`](crate::tables::Tables::read) for what is `known`.
+    /// The same; see [`Tables::read`](crate::bpf_maps::tables::Tables::read) for what is `known`.
     fn read_known(&self, known: Option<&Plan>) -> Result<Plan, Error> {
         let nodes = self.neighbours.read()?;
         Ok(Plan { nodes, ..self.tables.read(known)? })
@@ -207,7 +224,7 @@ impl Dataplane {
         let key = Protocol::Udp.index() << 16 | u32::from(port);
         let dropped = plan.frontends.remove(&key);
         if let Some(frontend) = dropped.filter(|_| !self.own_port_wanted) {
-            warn!(port, service = frontend.service, "the mesh's own UDP port is not published");
+            warn!(port, service = frontend.service, "cannot publish the data path's UDP port");
         }
         self.own_port_wanted = dropped.is_some();
         plan

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use crate::net::{GATEWAY, Interface};
+use crate::host::net::{GATEWAY, Interface};
 
 /// Where and how the data plane lives on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,27 +11,31 @@ use std::sync::Arc;
 
 use aya::maps::{Array, MapData, MapInfo};
 use shoal_datapath::abi::{
-    ABI_VERSION, BIG_RING_SIZE, Config, Connections, Flow, FlowKey, FlowSet, FlowShape, RING_SIZE,
-    Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, maps,
+    ABI_VERSION, BIG_RING_SIZE, Binding, Config, Connections, Flow, FlowKey, FlowSet, FlowShape,
+    Forwarder, RING_SIZE, Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, maps,
 };
 use tracing::warn;
 
-use crate::clsact::clsact_handle;
+use crate::attach::clsact::clsact_handle;
+use crate::attach::links::release;
+use crate::attach::xdp_root::NATIVE;
+use crate::bpf::pins::Pins;
+use crate::bpf_maps::rings::Rings;
 use crate::error::{Error, LoadError};
-use crate::links::release;
-use crate::loopback;
-use crate::net::Net;
+use crate::host::loopback;
+use crate::host::net::Net;
+use crate::host::reserved_ports;
 use crate::options::Options;
-use crate::pins::Pins;
-use crate::reserved_ports;
-use crate::rings::Rings;
-use crate::xdp_root::NATIVE;
 
 /// The maps of flows and their counters, with the bytes of a key and of a value. No plan could fill
 /// them again, and a flow that has not the first port that it would get does not come back with its
 /// next packet. So they pass from release to release, and one whose entries change their meaning
 /// needs a new name.
-const FLOW_MAPS: [(&str, [usize; 2]); 10] = [
+const FLOW_MAPS: [(&str, [usize; 2]); 13] = [
+    // The inner maps, which the next start puts into its own outer ones.
+    ("BINDINGS_0", [size_of::<SnatKey>(), size_of::<Binding>()]),
+    ("BINDING_KEYS_0", [size_of::<FlowKey>(), size_of::<SnatKey>()]),
+    (maps::FORWARDERS, [size_of::<TaskKey>(), size_of::<Forwarder>()]),
     (maps::CLIENTS, [size_of::<u32>(), size_of::<u64>()]),
     (maps::CONNECTIONS, [size_of::<TaskKey>(), size_of::<Connections>()]),
     (maps::FLOW_SETS, [size_of::<u32>(), size_of::<FlowSet>()]),
@@ -69,7 +73,7 @@ impl Before {
 pub(crate) fn put_back(pins: &Pins, config: Config) {
     let map = open_config(&pins.maps().join(maps::CONFIG));
     if let Some(Err(error)) = map.map(|mut map| map.set(0, config, 0)) {
-        warn!(%error, "a failed start left its configuration to what forwards");
+        warn!(%error, "failed to restore the running programs' configuration after a failed start");
     }
 }
 
@@ -87,7 +91,7 @@ pub(crate) async fn undo(pins: &Pins, options: &Options) {
     };
     let undone: Result<(), LoadError> = undone.await;
     if let Err(error) = undone {
-        warn!(%error, "a failed start left something behind");
+        warn!(%error, "failed to clean up after a failed start");
     }
 }
 
@@ -156,7 +160,11 @@ fn put_others_aside(pins: &Pins) -> Result<bool, LoadError> {
             Ok(pins.has_old())
         }
         abi => {
-            warn!(?abi, own = ABI_VERSION, "maps of another release: replaced at the first plan");
+            warn!(
+                ?abi,
+                own = ABI_VERSION,
+                "found BPF maps of another release; replacing them at the first assignment"
+            );
             pins.put_aside()?;
             Ok(true)
         }

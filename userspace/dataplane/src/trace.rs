@@ -10,12 +10,12 @@ use shoal_datapath::trace::{Filter, maps};
 use shoal_routing::Teller;
 use tracing::{info, warn};
 
+use crate::bpf::sys;
+use crate::bpf::traced::{Tracing, listen, read};
+use crate::bpf_maps::maps::{failed, take};
 use crate::error::Error;
 use crate::load::Dataplane;
 use crate::lower::plain;
-use crate::maps::{failed, take};
-use crate::sys;
-use crate::traced::{Tracing, listen, read};
 
 impl Dataplane {
     pub(crate) async fn trace_with(
@@ -41,9 +41,9 @@ impl Dataplane {
         let lost = take(&mut traced, maps::LOST)?;
         let events = sys::watch(events).map_err(Error::io("wait for events"))?;
         let said = EbpfLogger::init(&mut traced);
-        let said = said
-            .map_err(|error| Error::io("hear what programs say")(std::io::Error::other(error)))?;
-        let said = sys::watch(said).map_err(Error::io("wait for what programs say"))?;
+        let said =
+            said.map_err(|error| Error::io("read trace events")(std::io::Error::other(error)))?;
+        let said = sys::watch(said).map_err(Error::io("wait for trace events"))?;
         let (telling, listening) = (read(events, lost, teller.clone()), listen(said));
         let reader = tokio::spawn(async move {
             tokio::join!(telling, listening);
@@ -52,11 +52,11 @@ impl Dataplane {
         self.tracing = Some(Tracing { plain: traced, filter: map, reader });
         if let Err(error) = self.attach_all().await {
             if let Err(error) = self.stop_tracing().await {
-                warn!(%error, "some traced programs stay until the next repair");
+                warn!(%error, "failed to unload some tracing programs; retrying at the next resync");
             }
             return Err(plain(error));
         }
-        info!("programs tell what they do");
+        info!("packet tracing started");
         Ok(())
     }
 
@@ -67,7 +67,7 @@ impl Dataplane {
         let Some(mut tracing) = self.tracing.take() else { return Ok(()) };
         self.links.lock().exchange(&mut tracing.plain);
         self.attach_all().await.map_err(plain)?;
-        info!("programs tell nothing any more");
+        info!("packet tracing stopped");
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use shoal_datapath::wire::packet::{ETHERTYPE_ARP, Packet};
 use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN, TCP};
 pub use shoal_datapath::{Reason, Verdict};
 
-use crate::sys;
+use crate::bpf::sys;
 
 /// Who speaks with whom, as far as a packet says.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -216,12 +216,11 @@ mod tests {
 
     /// A TCP segment as it came and as it left.
     fn event(before: &[u8], after: &[u8], verdict: u32) -> Event {
-        let mut bytes = [0; size_of::<Event>()];
-        bytes[24..28].copy_from_slice(&u32::try_from(before.len()).unwrap().to_ne_bytes());
-        bytes[60..64].copy_from_slice(&verdict.to_ne_bytes());
-        bytes[64..64 + before.len()].copy_from_slice(before);
-        bytes[192..192 + after.len()].copy_from_slice(after);
-        Event::from_bytes(&bytes)
+        let length = u32::try_from(before.len()).unwrap();
+        let mut event = Event { length, verdict, ..Event::from_bytes(&[0; size_of::<Event>()]) };
+        event.before[..before.len()].copy_from_slice(before);
+        event.after[..after.len()].copy_from_slice(after);
+        event
     }
 
     fn segment(destination: [u8; 4], port: u16) -> Vec<u8> {

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use aya::maps::{Array, Map, MapData};
 use shoal_datapath::abi::{Mac, NODES_MAX, Node, maps};
 
+use crate::attach::xdp_boot;
+use crate::bpf::pins::Pins;
 use crate::error::Error;
 use crate::floating;
-use crate::neighbours::{manage, managed};
-use crate::net::Net;
+use crate::host::neighbours::{manage, managed};
+use crate::host::net::Net;
 use crate::options::{Options, WireguardDriver};
-use crate::pins::Pins;
 use crate::takeover::release_all;
-use crate::xdp_boot;
 
 /// Detaches all programs and removes all pins, interfaces and tasks' attachments of these options'
 /// pin directory and prefix, in the network namespace of the caller. Nothing there is no error.

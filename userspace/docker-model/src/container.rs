@@ -126,7 +126,9 @@ file_reference!(ConfigReference, "config", "ConfigID", "ConfigName");
 fn check_container(spec: &ContainerSpec) -> Result<(), Error> {
     match spec.isolation.as_str() {
         "" | "default" => Ok(()),
-        _ => Err(Error::Unsupported("ContainerSpec.Isolation is for Windows nodes".into())),
+        _ => Err(Error::Unsupported(
+            "ContainerSpec.Isolation is supported only on Windows nodes".into(),
+        )),
     }
 }
 

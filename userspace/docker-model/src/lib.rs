@@ -1,5 +1,8 @@
 //! The Docker model: specs as typed objects of Docker's JSON, converted to and from the protobuf
-//! messages of `shoal-api`. The Engine API, `inspect` and `migrate` share it. It does no I/O.
+//! messages of `shoal-api`. The Engine API, `inspect` and `migrate` share it.
+//!
+//! It is also the one read model of the CLI and the Engine API: [`document`], [`filter`],
+//! [`resolve`] and [`time`].
 //!
 //! A round trip changes nothing, so a client that reads a spec, edits one field and writes it back
 //! changes only that field. Docker features that Shoal lacks are refused by name. Unknown fields
@@ -12,17 +15,20 @@ mod cluster;
 mod container;
 mod convert;
 mod device;
+pub mod document;
 mod endpoint;
 mod error;
 mod files;
-mod job;
+pub mod filter;
 mod json;
 mod mount;
 mod network;
 mod node;
 mod privileges;
+pub mod resolve;
 mod service;
 mod task;
+pub mod time;
 mod version_compat;
 
 pub use cluster::{ClusterSpec, root};
@@ -31,7 +37,6 @@ pub use convert::{ComposeKey, Mirror, word_or_default};
 pub use endpoint::{EndpointSpec, Port, ports, service_ports};
 pub use error::Error;
 pub use files::FileSpec;
-pub use job::job_status;
 pub use json::{IsSet, Rest, Texts, is_written};
 pub use network::{Ipam, NetworkRequest, ipam};
 pub use node::NodeSpec;

@@ -1,7 +1,7 @@
 //! The mounts of a container: `ContainerSpec.Mounts`.
 
 use shoal_api as cluster;
-use shoal_api::{BindPropagation, MountType};
+use shoal_api::{BindPropagation, MountNotation, MountType};
 
 use crate::convert::{Adapter as _, non_default};
 use crate::error::{Error, refuse};
@@ -14,6 +14,7 @@ object! {
         source: String = "Source",
         target: String = "Target",
         read_only: bool = "ReadOnly",
+        consistency: String = "Consistency",
         bind: Option<BindOptions> = "BindOptions",
         volume: Option<VolumeOptions> = "VolumeOptions",
         tmpfs: Option<TmpfsOptions> = "TmpfsOptions",
@@ -46,6 +47,10 @@ object! {
     }
 }
 
+fn shown<T: Default + PartialEq>(even_if_empty: bool, options: T) -> Option<T> {
+    if even_if_empty { Some(options) } else { non_default(options) }
+}
+
 impl From<cluster::Mount> for Mount {
     fn from(mount: cluster::Mount) -> Self {
         let cluster::Mount {
@@ -62,24 +67,32 @@ impl From<cluster::Mount> for Mount {
             subpath,
             tmpfs_size_bytes: size,
             tmpfs_mode,
+            notation,
         } = mount;
+        let MountNotation { consistency, empty_options, empty_driver } =
+            notation.unwrap_or_default();
+        let is_empty = |kind: MountType| empty_options && r#type == i32::from(kind);
         let propagation = propagation.map(BindPropagation::to_json).unwrap_or_default();
-        let driver = non_default(Driver { name, options, rest: Rest::new() });
+        let driver = shown(empty_driver, Driver { name, options, rest: Rest::new() });
         let mode = tmpfs_mode.unwrap_or_default();
         Self {
             kind: MountType::to_json(r#type),
             source,
             target,
             read_only,
-            bind: non_default(BindOptions { propagation, non_recursive, rest: Rest::new() }),
-            volume: non_default(VolumeOptions {
-                no_copy,
-                labels,
-                driver,
-                subpath,
-                rest: Rest::new(),
-            }),
-            tmpfs: non_default(TmpfsOptions { size, mode, rest: Rest::new() }),
+            consistency,
+            bind: shown(
+                is_empty(MountType::Bind),
+                BindOptions { propagation, non_recursive, rest: Rest::new() },
+            ),
+            volume: shown(
+                is_empty(MountType::Volume),
+                VolumeOptions { no_copy, labels, driver, subpath, rest: Rest::new() },
+            ),
+            tmpfs: shown(
+                is_empty(MountType::Tmpfs),
+                TmpfsOptions { size, mode, rest: Rest::new() },
+            ),
             rest: Rest::new(),
         }
     }
@@ -89,11 +102,19 @@ impl TryFrom<Mount> for cluster::Mount {
     type Error = Error;
 
     fn try_from(mount: Mount) -> Result<Self, Error> {
-        let Mount { kind, source, target, read_only, bind, volume, tmpfs, rest: _ } = mount;
+        let Mount { kind, source, target, read_only, consistency, bind, volume, tmpfs, rest: _ } =
+            mount;
         if matches!(kind.as_str(), "npipe" | "cluster" | "image") {
             let why = format!("mounts of type {kind} are not supported by Shoal");
             return Err(Error::Unsupported(why));
         }
+        let notation = non_default(MountNotation {
+            consistency,
+            empty_options: bind == Some(<_>::default())
+                || volume == Some(<_>::default())
+                || tmpfs == Some(<_>::default()),
+            empty_driver: volume.as_ref().is_some_and(|it| it.driver == Some(<_>::default())),
+        });
         let (bind, volume) = (bind.unwrap_or_default(), volume.unwrap_or_default());
         let (tmpfs, driver) = (tmpfs.unwrap_or_default(), volume.driver.unwrap_or_default());
         // Swarm drops the other options of a bind mount, such as `CreateMountpoint`, too.
@@ -114,6 +135,7 @@ impl TryFrom<Mount> for cluster::Mount {
             subpath: volume.subpath,
             tmpfs_size_bytes: tmpfs.size,
             tmpfs_mode: non_default(tmpfs.mode),
+            notation,
         })
     }
 }

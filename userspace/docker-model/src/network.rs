@@ -38,7 +38,7 @@ object! {
 }
 
 /// One subnet of each family at the most.
-const FAMILIES: &str = "a network has one IPv4 subnet and one IPv6 subnet at most";
+const FAMILIES: &str = "a network can have at most one IPv4 subnet and one IPv6 subnet";
 
 impl NetworkRequest {
     /// The spec to store.
@@ -49,16 +49,16 @@ impl NetworkRequest {
         if self.driver != "overlay" {
             let driver = if self.driver.is_empty() { "bridge" } else { &self.driver };
             return Err(Error::Unsupported(format!(
-                "Shoal has no networks of the driver {driver:?}: create one with --driver overlay"
+                "network driver {driver:?} is not supported by Shoal: use --driver overlay"
             )));
         }
         let missing = [
-            (self.config_only, "networks that are a configuration only"),
+            (self.config_only, "config-only networks"),
+            (self.rest.get("ConfigFrom").is_some_and(IsSet::is_set), "networks with --config-from"),
             (
-                self.rest.get("ConfigFrom").is_some_and(IsSet::is_set),
-                "networks from a configuration",
+                self.scope == "local" || self.scope == "global",
+                "overlay networks with local or global scope",
             ),
-            (self.scope == "local" || self.scope == "global", "overlay networks of one node"),
             (self.ipv4 == Some(false), "networks without IPv4"),
         ];
         if let Some((_, what)) = missing.into_iter().find(|(asked, _)| *asked) {
@@ -170,7 +170,10 @@ mod tests {
                 "{error:?}"
             );
         };
-        check(json!({}), "no networks of the driver \"bridge\": create one with --driver overlay");
+        check(
+            json!({}),
+            "network driver \"bridge\" is not supported by Shoal: use --driver overlay",
+        );
         check(json!({ "Driver": "macvlan" }), "\"macvlan\"");
         check(json!({ "Driver": "overlay", "IPAM": { "Driver": "x" } }), "IPAM drivers");
     }

@@ -69,7 +69,7 @@ impl TryFrom<Privileges> for cluster::Privileges {
         let Privileges { credentials, selinux, seccomp, apparmor, no_new_privileges, rest: _ } =
             json;
         if credentials.is_set() {
-            let why = "ContainerSpec.Privileges.CredentialSpec is for Windows nodes";
+            let why = "ContainerSpec.Privileges.CredentialSpec is supported only on Windows nodes";
             return Err(Error::Unsupported(why.into()));
         }
         let profile = STANDARD.decode(seccomp.as_ref().map_or("", |it| &it.profile));

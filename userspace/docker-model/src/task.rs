@@ -20,7 +20,7 @@ mirror! {
         force_update: u64 = "ForceUpdate" always;
     }
     docker_only { runtime: String = "Runtime" => "container".into(); }
-    stored_only { attached_container, readiness }
+    stored_only { attached_container, engine_networks, readiness, external_backend }
     check check_task;
 
     /// Resource limits and reservations.
@@ -181,7 +181,7 @@ impl TryFrom<Generic> for GenericResource {
             (Some(named), None) => (named.kind, Value::Named(named.value)),
             (None, Some(discrete)) => (discrete.kind, Value::Discrete(discrete.value)),
             _ => {
-                let why = "a generic resource is either named or discrete";
+                let why = "a generic resource must be either named or discrete";
                 return Err(Error::Invalid(why.into()));
             }
         };
@@ -199,6 +199,8 @@ fn check_task(spec: &TaskSpec) -> Result<(), Error> {
     refuse(&spec.rest, "TaskTemplate", &["PluginSpec", "NetworkAttachmentSpec"])?;
     match spec.runtime.as_str() {
         "" | "container" => Ok(()),
-        other => Err(Error::Unsupported(format!("Shoal runs containers only, not {other:?}"))),
+        other => Err(Error::Unsupported(format!(
+            "unsupported runtime {other:?}: Shoal runs only containers"
+        ))),
     }
 }

@@ -62,7 +62,7 @@ impl<T: DeserializeOwned + Default, S: Sync> FromRequest<S> for Json<T> {
 fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     let wrong = |error: serde_json::Error| Error::bad(format!("invalid JSON: {error}"));
     if bytes.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > VALUES_MAX {
-        return Err(too_large(format!("the most is {VALUES_MAX} values")));
+        return Err(too_large(format!("the limit is {VALUES_MAX} values")));
     }
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let value = Value::deserialize(&mut reader).map_err(wrong)?;
@@ -80,7 +80,7 @@ fn too_large(most: String) -> Error {
 /// # Errors
 /// It is larger, breaks off, or does not come in time.
 pub async fn whole(headers: &HeaderMap, mut body: Body) -> Result<Bytes, Error> {
-    let too_large = || too_large(format!("the most is {BODY_MAX} bytes"));
+    let too_large = || too_large(format!("the limit is {BODY_MAX} bytes"));
     let length = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok());
     // Told before it is sent.
     if length.and_then(|length| length.parse::<u64>().ok()) > Some(BODY_MAX as u64) {
@@ -89,11 +89,12 @@ pub async fn whole(headers: &HeaderMap, mut body: Body) -> Result<Bytes, Error> 
     let (mut whole, mut place) = (Vec::new(), None);
     let mut end = Instant::now() + READ_MAX;
     let late = |_| {
-        let message = "the request's body did not come in time".to_owned();
+        let message = "timed out reading the request body".to_owned();
         Error { status: StatusCode::REQUEST_TIMEOUT, message }
     };
     while let Some(frame) = timeout_at(end, body.frame()).await.map_err(late)? {
-        let frame = frame.map_err(|error| Error::bad(format!("broken body: {error}")))?;
+        let frame =
+            frame.map_err(|error| Error::bad(format!("cannot read the request body: {error}")))?;
         let Ok(piece) = frame.into_data() else { continue };
         if whole.len() + piece.len() > BODY_MAX {
             return Err(too_large());
@@ -116,7 +117,7 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     match hold(text) {
         Some(text) => (status, [(CONTENT_TYPE, "application/json")], text).into_response(),
         None => {
-            let message = "clients have too much to read already: try again later".to_owned();
+            let message = "too many unread responses: try again later".to_owned();
             Error { status: StatusCode::SERVICE_UNAVAILABLE, message }.into_response()
         }
     }

@@ -9,12 +9,12 @@ use shoal_api::{
     Cluster, FindRequest, GetClusterRequest, InfoRequest, InfoResponse, ListNodesResponse,
     ListRequest, ListServicesResponse, ListTasksRequest, LocalState, Network, NodeRole, Task,
 };
+use shoal_docker_model::resolve::{Named, position};
 use tonic::service::Routes;
 
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
-use crate::find::{Named, find};
 
 /// Answers of a large cluster are larger than tonic's 4 MiB.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
@@ -78,7 +78,8 @@ impl Daemon {
 
     /// The object that a word means.
     pub async fn find<T: Named>(&self, word: &str) -> Result<T, Error> {
-        find(word, self.meant(vec![word.to_owned()]).await?)
+        let mut meant: Vec<T> = self.meant(vec![word.to_owned()]).await?;
+        Ok(meant.swap_remove(position(word, &meant)?))
     }
 
     /// All objects that one of the words can mean.
@@ -102,7 +103,7 @@ impl Daemon {
         service_ids: Vec<String>,
         node_ids: Vec<String>,
     ) -> Result<Vec<Task>, Error> {
-        let request = ListTasksRequest { service_ids, node_ids };
+        let request = ListTasksRequest { service_ids, node_ids, with_forwarders: false };
         Ok(self.control().list_tasks(request).await?.into_inner().tasks)
     }
 

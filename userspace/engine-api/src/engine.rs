@@ -73,7 +73,7 @@ impl Line {
         let mut response = match sender.send_request(request).await {
             Ok(response) => response,
             Err(error) => {
-                let message = format!("the Docker Engine went away: {error}");
+                let message = format!("lost the connection to the Docker Engine: {error}");
                 return Some(Error { status: StatusCode::BAD_GATEWAY, message }.into_response());
             }
         };
@@ -102,7 +102,7 @@ async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + Asyn
     let ((mut asks, mut hears), (mut says, mut is_told)) = (split(client), split(engine));
     let telling = async {
         let copied = copy(&mut asks, &mut is_told).await;
-        debug!(?copied, "a client has said all to the Docker Engine");
+        debug!(?copied, "a client closed its stream to the Docker Engine");
         let _ = is_told.shutdown().await;
         std::future::pending::<()>().await;
     };

@@ -8,6 +8,8 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
+use shoal_api::ErrorReason;
+use shoal_docker_model::resolve::ResolveError;
 use tonic::Code;
 
 /// One sentence with its status.
@@ -19,23 +21,20 @@ pub struct Error {
     pub message: String,
 }
 
-/// What a node says of itself that is no fault of the request: it cannot serve now.
-const STATES: [&str; 8] = [
-    "This node is not a swarm manager",
-    "This node is not part of a swarm",
-    "This node is already part of a swarm",
-    "This node has a restored state",
-    "Swarm is encrypted and",
-    "Swarm certificates have expired",
-    "The swarm does not have a leader",
-    "You are attempting to leave the swarm",
-];
-
-/// Words by which Docker's engines know an own status.
-const WORDS: [(&str, StatusCode); 2] = [
-    ("invalid key provided", StatusCode::UNAUTHORIZED),
-    ("swarm is not locked", StatusCode::CONFLICT),
-];
+/// The reasons for which Docker has another status than their gRPC code gives.
+fn status_of(reason: ErrorReason) -> Option<StatusCode> {
+    use ErrorReason::{
+        AlreadyInCluster, Locked, ManagerLeaving, NoQuorum, NotAManager, NotInCluster,
+    };
+    match reason {
+        NotAManager | NotInCluster | AlreadyInCluster | Locked | NoQuorum | ManagerLeaving => {
+            Some(StatusCode::SERVICE_UNAVAILABLE)
+        }
+        ErrorReason::WrongUnlockKey => Some(StatusCode::UNAUTHORIZED),
+        ErrorReason::NotLocked => Some(StatusCode::CONFLICT),
+        _ => None,
+    }
+}
 
 impl Error {
     /// The request is wrong.
@@ -60,13 +59,13 @@ impl Error {
 
     /// The daemon panicked.
     pub fn failed() -> Self {
-        let message = "the Shoal daemon failed; its log says why".to_owned();
+        let message = "the Shoal daemon failed; see its log".to_owned();
         Self { status: StatusCode::INTERNAL_SERVER_ERROR, message }
     }
 
     /// The daemon's answer makes no sense.
     pub fn unexpected(what: &str) -> Self {
-        let message = format!("the Shoal daemon answered without a {what}");
+        let message = format!("the Shoal daemon's response has no {what}");
         Self { status: StatusCode::INTERNAL_SERVER_ERROR, message }
     }
 }
@@ -84,11 +83,8 @@ impl From<tonic::Status> for Error {
     /// Source: moby, daemon/server/httpstatus/status.go.
     fn from(status: tonic::Status) -> Self {
         let message = in_dockers_words(status.message());
-        if STATES.iter().any(|state| message.starts_with(state)) {
-            return Self { status: StatusCode::SERVICE_UNAVAILABLE, message };
-        }
-        if let Some((_, status)) = WORDS.iter().find(|(words, _)| message.contains(words)) {
-            return Self { status: *status, message };
+        if let Some(status) = status_of(ErrorReason::of(&status)) {
+            return Self { status, message };
         }
         let status = match status.code() {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
@@ -111,6 +107,17 @@ impl From<shoal_docker_model::Error> for Error {
         match error {
             shoal_docker_model::Error::Invalid(why) => Self::bad(why),
             shoal_docker_model::Error::Unsupported(why) => Self::missing(why),
+        }
+    }
+}
+
+impl From<ResolveError> for Error {
+    fn from(error: ResolveError) -> Self {
+        match error {
+            ResolveError::Unknown { kind, word, .. } => {
+                Self::not_found(format!("{kind} {word} not found"))
+            }
+            ResolveError::Ambiguous { .. } => Self::bad(error),
         }
     }
 }

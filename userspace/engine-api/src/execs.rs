@@ -1,13 +1,13 @@
 //! Further commands in tasks, as clients ask for them: each is made, started and asked about by
 //! requests of its own, so they are remembered in between.
 
+use shoal_docker_model::time;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::error::Error;
 use crate::terminal::Terminal;
-use crate::time;
 
 /// Commands that are remembered beside those that run: clients ask for the exit code of one that
 /// has ended.

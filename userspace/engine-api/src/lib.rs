@@ -7,7 +7,7 @@
 //! (containers, images, volumes) goes to the host's Docker Engine. Without one, `native` shows this
 //! node's tasks and images, `volumes` its volumes, and the rest says that it is missing.
 //!
-//! [`server`] reads requests and bounds what a client can hold; `version` finds out what a client
+//! `server` reads requests and bounds what a client can hold; `version` finds out what a client
 //! speaks; `routes` has the endpoints; `response` writes the objects that clients read.
 //! The specs in them are those of `shoal-docker-model`.
 
@@ -18,24 +18,22 @@ mod drain;
 mod engine;
 mod error;
 mod execs;
-mod filters;
-mod find;
 mod logs;
 mod native;
+mod peer;
 mod quota;
 mod read_only;
 mod request;
-mod response;
 mod routes;
 mod server;
 mod stall;
 mod terminal;
 #[cfg(test)]
 mod tests;
-mod time;
 mod version;
 mod volumes;
 mod worker;
 
 pub use execs::{Enter, Exec};
-pub use server::{Access, ForOthers, serve, serve_tasks};
+pub use peer::Peer;
+pub use server::{Access, ForOthers, ForTls, serve, serve_tasks};

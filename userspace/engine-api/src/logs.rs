@@ -16,13 +16,13 @@ use shoal_api::{
     LogMessage, LogOptions, LogSelector, LogStream, ReadOwnLogsRequest, Service,
     SubscribeLogsRequest, SubscribeLogsResponse, Task, TaskSpec, escape,
 };
+use shoal_docker_model::time;
 use tonic::{Code, Status, Streaming};
 
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::request::{Query, Word};
 use crate::stall::IsStream;
-use crate::time;
 use crate::version::Version;
 
 /// The stream by which an engine says what went wrong after the answer has begun.
@@ -296,7 +296,7 @@ impl Style {
     fn write(&self, line: &LogMessage, out: &mut Vec<u8>) {
         let mut head = String::new();
         if self.timestamps {
-            head = format!("{} ", time::fixed(line.timestamp_ns));
+            head = format!("{} ", shoal_api::rfc3339::fixed(line.timestamp_ns));
         }
         if self.details {
             let of = line.context.clone().unwrap_or_default();

@@ -32,6 +32,7 @@ use crate::drain::ReadToEnd;
 use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
+use crate::peer::{PEER, Peer};
 use crate::quota::{self, Quotas};
 use crate::stall::{IsStream, Watched};
 use crate::{read_only, routes, version};
@@ -133,7 +134,7 @@ async fn accept(
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                warn!(%error, "a client of the Engine API cannot be taken");
+                warn!(%error, "failed to accept an Engine API connection");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
@@ -141,15 +142,38 @@ async fn accept(
         let Some(router) = admit(&stream) else { continue };
         let crowded = crowded.clone();
         clients.spawn(async move {
-            converse(router, stream, crowded).await;
+            let peer = stream.peer_cred().ok().map(Peer::Process);
+            PEER.scope(peer, converse(router, stream, crowded)).await;
             drop(place);
         });
     }
 }
 
+/// Serves clients that the caller has authenticated by TLS.
+#[derive(Clone)]
+pub struct ForTls(Router);
+
+impl ForTls {
+    /// With what [`serve`] has.
+    #[must_use]
+    pub fn new(services: Routes, engine: PathBuf, enter: Enter) -> Self {
+        Self(router(services, Some(engine), enter))
+    }
+
+    /// Serves one connection.
+    pub async fn serve(
+        self,
+        client: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        subject: String,
+    ) {
+        let serving = converse(self.0, client, CancellationToken::new());
+        PEER.scope(Some(Peer::Certificate(subject)), serving).await;
+    }
+}
+
 /// Answers users on other nodes, who come through the managers.
 ///
-/// It is theirs only as far as [`routes::for_others`] goes: a manager commands this node's tasks
+/// It is theirs only as far as `routes::for_others` goes: a manager commands this node's tasks
 /// and volumes, and not its engine.
 #[derive(Clone)]
 pub struct ForOthers(Router);
@@ -212,7 +236,7 @@ async fn converse(
         }
     };
     if let Err(error) = ended {
-        debug!(%error, "a client of the Engine API went away");
+        debug!(%error, "an Engine API client disconnected");
     }
 }
 

@@ -49,7 +49,10 @@ impl<T> Watched<T> {
         let end = Instant::now() + self.timeout;
         let late = self.late.get_or_insert_with(|| Box::pin(sleep_until(end)));
         ready!(late.as_mut().poll(cx));
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client does not read")))
+        Poll::Ready(Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the client stopped reading the response",
+        )))
     }
 }
 

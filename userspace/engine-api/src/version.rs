@@ -13,6 +13,8 @@ pub struct Version(pub u32);
 
 /// What Docker's engines answered first in Swarm mode.
 pub const OLDEST: Version = Version(24);
+/// From this one on, a container can be created with several networks.
+pub const MULTIPLE_NETWORKS: Version = Version(44);
 /// Newest one that this release was written by (Docker Engine 29).
 pub const NEWEST: Version = Version(56);
 

@@ -10,15 +10,15 @@ use serde_json::{Value, json};
 use shoal_api::volume_use::{ClusterView, Usage, VIEW_TIMEOUT};
 use shoal_api::{CreateVolumeRequest, ListVolumesRequest, RemoveVolumeRequest, Volume};
 use shoal_docker_model::Texts;
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::time;
 use tokio::time::timeout;
 use tonic::Code;
 
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::request::{Query, Word};
-use crate::time;
 use crate::version::Version;
 
 /// From this version on, a prune leaves named volumes unless it is told otherwise.
@@ -100,19 +100,9 @@ fn object(volume: &Volume) -> Value {
     })
 }
 
-/// The value of a filter that is true or false.
-fn truth(filters: &Filters, name: &str) -> Result<Option<bool>, Error> {
-    match filters.get(name).next() {
-        None => Ok(None),
-        Some("true" | "1") => Ok(Some(true)),
-        Some("false" | "0") => Ok(Some(false)),
-        Some(other) => Err(Error::bad(format!("invalid filter '{name}={other}'"))),
-    }
-}
-
 async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &["dangling", "driver", "label", "name"])?;
-    let dangling = truth(&filters, "dangling")?;
+    let filters = Filters::read(query.get("filters"), &["dangling", "driver", "label", "name"])?;
+    let dangling = filters.boolean("dangling")?;
     let mut volumes = all(&daemon, false).await?;
     if let Some(dangling) = dangling {
         let judged = judged(&daemon, volumes).await?.into_iter();
@@ -122,7 +112,7 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
     volumes.retain(|volume| {
         filters.is("driver", &volume.driver)
             && filters.labels("label", &volume.labels)
-            && filters.fits("name", |part| volume.name.contains(part))
+            && filters.any("name", |part| volume.name.contains(part))
     });
     let volumes: Vec<_> = volumes.iter().map(object).collect();
     Ok(ok(&json!({ "Volumes": volumes, "Warnings": null })))
@@ -182,8 +172,8 @@ async fn prune(
     version: Version,
     query: Query,
 ) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &["all", "label", "label!"])?;
-    let named_too = truth(&filters, "all")?.unwrap_or(version < PRUNE_KEEPS_NAMED);
+    let filters = Filters::read(query.get("filters"), &["all", "label", "label!"])?;
+    let named_too = filters.boolean("all")?.unwrap_or(version < PRUNE_KEEPS_NAMED);
     let (mut removed, mut reclaimed) = (Vec::new(), 0);
     for (volume, usage) in judged(&daemon, all(&daemon, true).await?).await? {
         let is_spared =

@@ -60,7 +60,7 @@ impl Worker<'_> {
     async fn send(&self, request: Request) -> Result<Response, Error> {
         let silent = || Error {
             status: StatusCode::BAD_GATEWAY,
-            message: format!("node {} does not answer: try again", self.node_id),
+            message: format!("node {} does not respond: try again", self.node_id),
         };
         // The leader gives up on a node that does not take the connection.
         let connection = Connection::open(self.daemon.services.clone(), self.node_id).await?;

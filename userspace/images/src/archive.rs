@@ -32,10 +32,10 @@ const SPARSE: &str = "GNU.sparse.";
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// It ends in the middle.
-    #[error("it ends too early")]
+    #[error("it is truncated")]
     Truncated,
     /// A header is none.
-    #[error("it is not a tar archive, or a damaged one")]
+    #[error("it is not a tar archive, or a corrupt one")]
     Damaged,
     /// What is said of an entry is too long.
     #[error("an entry's name or attributes are longer than {NOTE_MAX} bytes")]
@@ -417,9 +417,9 @@ mod tests {
     fn a_damaged_archive_says_what_is_wrong() {
         let whole = one("a", &[7; 600]);
         assert_eq!(error(&whole), "read to its end");
-        assert_eq!(error(&whole[..700]), "it ends too early");
-        assert_eq!(error(&whole[..100]), "it ends too early");
-        assert_eq!(error(&[b'x'; 512]), "it is not a tar archive, or a damaged one");
+        assert_eq!(error(&whole[..700]), "it is truncated");
+        assert_eq!(error(&whole[..100]), "it is truncated");
+        assert_eq!(error(&[b'x'; 512]), "it is not a tar archive, or a corrupt one");
         let mut long = Header::new_gnu();
         long.set_entry_type(EntryType::GNULongName);
         long.set_size(1 << 40);

@@ -26,7 +26,9 @@ pub enum ImageError {
         source: Box<ImageError>,
     },
     /// Content is not what its name says.
-    #[error("{what} {expected} is damaged or forged: its content has the digest {found}")]
+    #[error(
+        "{what} {expected} is corrupt or was tampered with: its content has the digest {found}"
+    )]
     Digest {
         /// `layer`, `manifest`, `configuration`.
         what: &'static str,
@@ -58,7 +60,7 @@ pub enum ImageError {
         host: String,
     },
     /// It is for another machine.
-    #[error("it is for {image}, and this node is {host}")]
+    #[error("its platform {image} does not match the node's platform {host}")]
     Platform {
         /// The image's.
         image: String,

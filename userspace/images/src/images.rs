@@ -184,7 +184,7 @@ impl Images {
             (None, Some(here)) => here.image,
             (Some(Err(error)), Some(here)) => {
                 let name = reference.familiar();
-                tracing::warn!(image = name, %error, "not pulled: the task runs from what is here");
+                tracing::warn!(image = name, %error, "pull failed; using the cached image");
                 if matches!(*error, ImageError::NoSuchImage { .. }) {
                     self.0.silent.lock().insert(registry.to_owned(), Instant::now());
                 }
@@ -197,10 +197,10 @@ impl Images {
         let ready = store.ready(&image).ok_or_else(missing)?;
         store
             .hold(task, &image)
-            .map_err(|source| ImageError::Store { what: "keep an image for a task", source })?;
+            .map_err(|source| ImageError::Store { what: "pin an image for a task", source })?;
         let used = HashSet::from([image]);
         if let Err(error) = store.change(|names| names::mark(names, &used, now_s())) {
-            tracing::warn!(%error, "the last use of an image is not noted");
+            tracing::warn!(%error, "failed to record an image's last use");
         }
         Ok(ready)
     }
@@ -219,7 +219,7 @@ impl Images {
             Ok(())
         });
         let released = released.await.map_err(std::io::Error::other).flatten();
-        released.map_err(|source| ImageError::Store { what: "let go of an image", source })
+        released.map_err(|source| ImageError::Store { what: "unpin an image", source })
     }
 
     /// Brings an image from its registry, or joins whoever does so already.
@@ -282,12 +282,21 @@ impl Images {
         Ok(Described { digest: Digest::of(&bytes), platforms })
     }
 
+    /// Verifies credentials.
+    ///
+    /// # Errors
+    /// The registry rejects them, or is unreachable.
+    pub async fn check_login(&self, registry: &str, login: &Login) -> Result<(), ImageError> {
+        let checked = crate::registry::check_login(registry, login, &self.0.registries).await;
+        checked.map_err(|error| ImageError::Registry(error.to_string()))
+    }
+
     /// Begins to take an archive.
     ///
     /// # Errors
     /// The disk fails.
     pub async fn upload(&self) -> Result<Upload, ImageError> {
-        let failed = |source| ImageError::Store { what: "keep an archive", source };
+        let failed = |source| ImageError::Store { what: "store an archive", source };
         let scratch = self.store()?.scratch().map_err(failed)?;
         let file = tokio::fs::File::create(scratch.path().join("archive")).await.map_err(failed)?;
         Ok(Upload { images: self.clone(), scratch, file, bytes: 0 })
@@ -354,7 +363,7 @@ impl Pull {
             Err(_closed) => None,
         };
         outcome.unwrap_or_else(|| {
-            Err(Arc::new(ImageError::Registry("the pull was given up; the log says why".into())))
+            Err(Arc::new(ImageError::Registry("the pull was aborted; see the daemon's log".into())))
         })
     }
 }
@@ -379,7 +388,7 @@ impl Upload {
             return Err(crate::budget::TooLarge { limit }.into());
         }
         let written = self.file.write_all(piece).await;
-        written.map_err(|source| ImageError::Store { what: "keep an archive", source })
+        written.map_err(|source| ImageError::Store { what: "store an archive", source })
     }
 
     /// Puts all images of the archive into the store.

@@ -72,7 +72,7 @@ pub(crate) fn load(
     let files = Files::take(archive, scratch.path(), &Budget::new(size_max))?;
     let found = files.images(host)?;
     if found.is_empty() {
-        return Err(ImageError::Load("it holds no image".into()));
+        return Err(ImageError::Load("it contains no image".into()));
     }
     found.into_iter().map(|found| keep(store, found, host, size_max)).collect()
 }
@@ -80,10 +80,10 @@ pub(crate) fn load(
 fn keep(store: &Store, found: Found, host: &Platform, size_max: u64) -> Result<Loaded, ImageError> {
     let config = read_config(&found.config, host)?;
     if config.layers().len() != found.layers.len() {
-        return Err(ImageError::Load("an image's configuration names other layers".into()));
+        return Err(ImageError::Load("an image's configuration does not match its layers".into()));
     }
     let references = found.names.iter().map(|name| {
-        let wrong = |error| ImageError::Load(format!("it names an image {name:?}: {error}"));
+        let wrong = |error| ImageError::Load(format!("invalid image name {name:?}: {error}"));
         Reference::parse(name).map_err(wrong)
     });
     let references = references.collect::<Result<Vec<_>, _>>()?;
@@ -122,7 +122,7 @@ impl Files {
                     let path = directory.join(taken.files.len().to_string());
                     let written = File::create(&path).and_then(|file| archive.write(&entry, &file));
                     written.map_err(|error| match error.kind() {
-                        io::ErrorKind::UnexpectedEof => load(&"it ends too early"),
+                        io::ErrorKind::UnexpectedEof => load(&"it is truncated"),
                         _ => ImageError::Store { what: "load an archive", source: error },
                     })?;
                     taken.files.insert(name, path);
@@ -232,9 +232,9 @@ impl Files {
         let is_tar =
             |layer: &Descriptor| layer.media_type.is_empty() || layer.media_type.contains("tar");
         if !manifest.layers.iter().all(is_tar) {
-            return Err(unreadable("its layers are no archives"));
+            return Err(unreadable("its layers are not archives"));
         }
-        let config = manifest.config.ok_or_else(|| unreadable("it names no configuration"))?;
+        let config = manifest.config.ok_or_else(|| unreadable("it has no image configuration"))?;
         let config = self.blob("configuration", &config.digest)?;
         read_config(&config, host)?;
         let layers = manifest.layers.iter();

@@ -123,7 +123,7 @@ impl Work {
         while let (Err(error @ (ImageError::Registry(_) | ImageError::Digest { .. })), Some(next)) =
             (&taken, repository.next_mirror())
         {
-            tracing::debug!(%error, "the mirror lacks a part of the image, and the next is asked");
+            tracing::debug!(%error, "mirror download failed; trying the next endpoint");
             // If nobody else has the image, the first reason is the one that helps.
             let Ok((other, manifest)) = self.open(next).await else { break };
             taken = self.take(&other, &manifest).await;
@@ -164,12 +164,12 @@ impl Work {
         }
         let described = manifest.config.clone().ok_or_else(|| ImageError::Unreadable {
             what: "manifest",
-            reason: "it names no configuration".into(),
+            reason: "it has no image configuration".into(),
         })?;
         let json = self.description(repository, &described).await?;
         let config = read_config(&json, &self.host)?;
         self.layers(repository, &manifest.layers, &config).await?;
-        let failed = |source| ImageError::Store { what: "keep an image", source };
+        let failed = |source| ImageError::Store { what: "store an image", source };
         self.store.settle(config.layers()).map_err(failed)?;
         let image = self.store.put_config(&json).map_err(failed)?;
         let name = self.reference.by_tag().to_string();
@@ -209,7 +209,7 @@ impl Work {
             let reason = format!("it has {} bytes", wanted.size);
             return Err(ImageError::Unreadable { what: "configuration", reason });
         }
-        let failed = |source| ImageError::Store { what: "keep an image", source };
+        let failed = |source| ImageError::Store { what: "store an image", source };
         let scratch = self.store.scratch().map_err(failed)?;
         let file = scratch.path().join("blob");
         self.download("configuration", repository, wanted, &file, |_| {}).await?;
@@ -266,7 +266,7 @@ impl Work {
             show(Stage::Exists, from.size);
             return Ok(());
         }
-        let failed = |source| ImageError::Store { what: "keep a layer", source };
+        let failed = |source| ImageError::Store { what: "store a layer", source };
         let scratch = self.store.scratch().map_err(failed)?;
         let file = scratch.path().join("blob");
         show(Stage::Downloading, 0);
@@ -297,7 +297,7 @@ impl Work {
         path: &std::path::Path,
         shown: impl Fn(u64),
     ) -> Result<(), ImageError> {
-        let failed = |source| ImageError::Store { what: "keep a download", source };
+        let failed = |source| ImageError::Store { what: "store a download", source };
         let mut file = tokio::fs::File::create(path).await.map_err(failed)?;
         let (mut hasher, mut bytes) = (Sha256::new(), 0);
         let mut tries = Tries::new(self.tries);
@@ -312,8 +312,10 @@ impl Work {
                         && length != wanted.size - bytes
                     {
                         let has = bytes + length;
-                        let reason =
-                            format!("the registry has {has} bytes of it, not {}", wanted.size);
+                        let reason = format!(
+                            "size mismatch: the registry has {has} bytes, expected {}",
+                            wanted.size
+                        );
                         return Err(ImageError::Unreadable { what, reason });
                     }
                     let before = bytes;
@@ -332,7 +334,7 @@ impl Work {
                                 }
                             }
                             Err(reason) => break reason,
-                            Ok(None) => break "the registry ended its answer early".into(),
+                            Ok(None) => break "the registry's response is truncated".into(),
                         }
                     };
                     if bytes > before {
@@ -371,7 +373,7 @@ impl Tries {
     /// Waits for as long as the registry says, or a while; gives up where that is of no use.
     async fn again(&mut self, error: RegistryError) -> Result<(), RegistryError> {
         let Some(pause) = self.pause_after(&error) else { return Err(error) };
-        tracing::debug!(%error, "the registry is asked again");
+        tracing::debug!(%error, "retrying the registry request");
         tokio::time::sleep(pause).await;
         Ok(())
     }

@@ -76,7 +76,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = remove_tree(&self.0) {
-            tracing::warn!(path = %self.0.display(), %error, "left until the next start");
+            tracing::warn!(path = %self.0.display(), %error, "failed to delete image files; retrying at the next start");
         }
     }
 }
@@ -302,7 +302,7 @@ impl Store {
         for entry in fs::read_dir(self.dir.join(directory))? {
             let entry = entry?;
             if !names.contains(&*entry.file_name().to_string_lossy()) {
-                tracing::debug!(path = %entry.path().display(), "not used any more");
+                tracing::debug!(path = %entry.path().display(), "no longer used");
                 paths.push(entry.path());
             }
         }
@@ -319,7 +319,7 @@ impl Store {
         self.names.lock().retain(|name, meaning| {
             let whole = whole(&meaning.image);
             if !whole {
-                tracing::warn!(name, "parts of the image are missing: it is forgotten");
+                tracing::warn!(name, "removing an image with missing layers");
             }
             whole
         });
@@ -356,7 +356,8 @@ pub(crate) fn decompress<'a>(file: impl Read + Send + 'a) -> io::Result<Box<dyn 
 }
 
 fn packed(with: &str) -> io::Error {
-    let text = format!("it is packed with {with}: unpack it first, as in `{with} -dc FILE | …`");
+    let text =
+        format!("it is compressed with {with}: decompress it first, as in `{with} -dc FILE | …`");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 

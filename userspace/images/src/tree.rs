@@ -57,7 +57,7 @@ pub enum UnpackError {
         name: String,
     },
     /// A name takes away nothing that could be.
-    #[error("{name:?} takes away no file")]
+    #[error("{name:?} is an invalid whiteout")]
     Whiteout {
         /// As in the archive.
         name: String,
@@ -389,7 +389,10 @@ fn own(file: &impl AsFd, entry: &Entry) -> io::Result<()> {
         match rustix::fs::fsetxattr(file, name.as_str(), value, XattrFlags::empty()) {
             // As in Docker: most programs run without.
             Err(Errno::NOTSUP) => {
-                tracing::warn!(name, "this file system does not keep an image's attribute");
+                tracing::warn!(
+                    name,
+                    "this file system does not support an image's extended attribute"
+                );
             }
             result => result?,
         }

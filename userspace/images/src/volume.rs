@@ -46,7 +46,7 @@ pub enum ImportError {
     #[error("cannot read the archive: {0}")]
     Archive(#[from] ArchiveError),
     /// Its digest is wrong.
-    #[error("the archive does not match its checksum: it was damaged or edited after the export")]
+    #[error("the archive does not match its checksum: it was corrupted or edited after the export")]
     Checksum,
     /// The disk is too small.
     #[error(

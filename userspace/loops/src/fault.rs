@@ -52,7 +52,7 @@ pub(crate) fn strike(name: &'static str) {
     }
     match std::fs::read_to_string(&file) {
         // A panic without its page of backtrace.
-        Err(_) => std::panic::resume_unwind(Box::new("a test wants it")),
+        Err(_) => std::panic::resume_unwind(Box::new("injected fault")),
         Ok(wish) if wish == "stuck" => loop {
             std::thread::park();
         },

@@ -75,8 +75,8 @@ fn ended(name: &str, end: Result<End, Box<dyn Any + Send>>) {
         Ok(End::Failed(reason)) => reason,
         Err(panic) => text(&*panic),
     };
-    tracing::error!(name, reason, "a loop has failed that the daemon cannot do without");
-    fail(format!("its loop {name:?} has failed: {reason}"));
+    tracing::error!(name, reason, "a critical background task of the daemon has failed");
+    fail(format!("background task {name:?} has failed: {reason}"));
 }
 
 /// What a panic said.
@@ -101,6 +101,6 @@ mod tests {
         supervise("leader", async { panic!("no entry {}", 7) }).await;
         supervise_thread("log", || panic!("too late"));
         supervise("port", async { End::Failed("too late".into()) }).await;
-        assert_eq!(failed().await, "its loop \"leader\" has failed: no entry 7");
+        assert_eq!(failed().await, "background task \"leader\" has failed: no entry 7");
     }
 }

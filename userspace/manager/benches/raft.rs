@@ -163,7 +163,7 @@ async fn backups(tasks: u64) {
         host.control().create_service(CreateServiceRequest { spec }).await.unwrap();
         // No more than one service's tasks at a time: what is measured comes later.
         let mut last = 0;
-        eventually("its tasks are made", || {
+        eventually("its tasks are created", || {
             let now = host.manager().applied_index();
             let quiet = now == std::mem::replace(&mut last, now);
             async move { quiet.then_some(()) }
@@ -171,7 +171,7 @@ async fn backups(tasks: u64) {
         .await;
     }
     let wanted = usize::try_from(tasks).unwrap();
-    eventually("all tasks are there", || async {
+    eventually("all tasks are stored", || async {
         let tasks = host.control().max_decoding_message_size(1 << 30);
         let mut tasks = tasks;
         let listed = tasks.list_tasks(shoal_api::ListTasksRequest::default()).await;
@@ -201,7 +201,7 @@ async fn backups(tasks: u64) {
     let config = host.config_with(vault);
     let listener = tokio::net::TcpListener::bind(&host.inner).await.unwrap();
     host.run(Manager::force_new_cluster(config, host.join_request()), listener).await;
-    eventually("it serves again", || async { host.create("after").await.ok() }).await;
+    eventually("it is available again", || async { host.create("after").await.ok() }).await;
     let serving_ms = started.elapsed().as_millis();
     println!(
         "{{\"what\":\"backup\",\"tasks\":{tasks},\"bytes\":{bytes},\"backup_ms\":{backup_ms},\

@@ -22,15 +22,15 @@ use shoal_control::Store;
 use shoal_identity::{BackupKey, StreamError, StreamOpener, StreamSealer, UnlockKey};
 use zeroize::Zeroizing;
 
+use crate::consensus::types::Identity;
+use crate::consensus::types::{SnapshotMeta, Vote, invalid};
 use crate::error::ManagerError;
-use crate::files::{self, Disk, Os};
-use crate::format::{self, Unsupported};
-use crate::identity::{self, LOG, explain};
-use crate::log_store::{Beginning, LogStore};
-use crate::snapshot;
-use crate::types::Identity;
-use crate::types::{SnapshotMeta, Vote, invalid};
-use crate::vault::Vault;
+use crate::storage::files::{self, Disk, Os};
+use crate::storage::format::{self, Unsupported};
+use crate::storage::identity::{self, LOG, explain};
+use crate::storage::log_store::{Beginning, LogStore};
+use crate::storage::snapshot;
+use crate::storage::vault::Vault;
 
 const MAGIC: &[u8; 8] = b"SHOALBAK";
 const HEADER: usize = 12;
@@ -43,19 +43,19 @@ const PIECE: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// Some other file.
-    #[error("this is not a backup of Shoal")]
+    #[error("this is not a Shoal backup")]
     Foreign,
     /// Of a newer release.
     #[error("this backup is {0}")]
     Version(Unsupported),
     /// Sealed under another key, or damaged where that cannot be told apart.
-    #[error("this backup does not open: the key is another one's, or the file is damaged")]
+    #[error("cannot decrypt this backup: the key is wrong, or the file is corrupt")]
     WrongKey,
     /// Cut off.
-    #[error("this backup is not complete: its end is missing")]
+    #[error("this backup is truncated")]
     Truncated,
     /// Changed, or not what a backup holds.
-    #[error("this backup is damaged: {reason}")]
+    #[error("this backup is corrupt: {reason}")]
     Damaged {
         /// What is wrong.
         reason: String,
@@ -249,7 +249,7 @@ fn parse(mut bytes: Vec<u8>) -> Result<Restored, BackupError> {
         || index == 0
         || index != manifest.index
     {
-        return Err(damaged("its parts do not belong together"));
+        return Err(damaged("its parts are inconsistent"));
     }
     Ok(Restored { manifest, meta, store, snapshot: bytes })
 }

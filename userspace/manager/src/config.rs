@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::SnapshotPolicy;
 use shoal_transport::Credentials;
 
-use crate::vault::Vault;
+use crate::storage::vault::Vault;
 
 /// What a manager is started with.
 #[derive(Clone, Debug)]

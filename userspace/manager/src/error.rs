@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::format::Unsupported;
-use crate::vault::VaultError;
+use crate::storage::format::Unsupported;
+use crate::storage::vault::VaultError;
 
 /// Why a manager could not be started or ended.
 #[derive(Debug, thiserror::Error)]
@@ -23,8 +23,8 @@ pub enum ManagerError {
     /// A file is not what it should be. With other managers online the way back is a new node: one
     /// that comes back under its old id without its log could undo what it has acknowledged.
     #[error(
-        "{} is damaged: {reason}; if other managers are online, remove all of this node's state \
-         except the directory `volumes` and join again, else bring it back from a backup",
+        "{} is corrupt: {reason}; if other managers are online, remove all of this node's state \
+         except the directory `volumes` and join again, else restore it from a backup",
         path.display()
     )]
     Damaged {
@@ -36,8 +36,8 @@ pub enum ManagerError {
     /// A file is not there that was: without it this manager may have forgotten what it has
     /// acknowledged.
     #[error(
-        "{} is missing, but this manager has run before; if other managers are online, remove all \
-         of this node's state except the directory `volumes` and join again, else bring it back \
+        "{} is missing, but this manager has run before; if other managers are online, remove \
+         all of this node's state except the directory `volumes` and join again, else restore it \
          from a backup",
         path.display()
     )]
@@ -77,13 +77,13 @@ pub enum ManagerError {
         expected: String,
     },
     /// A new manager needs an empty directory.
-    #[error("{} holds a manager's state already", directory.display())]
+    #[error("{} already contains manager state", directory.display())]
     InUse {
         /// The directory.
         directory: PathBuf,
     },
     /// There is nothing to restart.
-    #[error("{} holds no manager's state", directory.display())]
+    #[error("{} contains no manager state", directory.display())]
     NoState {
         /// The directory.
         directory: PathBuf,
@@ -107,7 +107,7 @@ pub enum ManagerError {
         reason: String,
     },
     /// It took too long.
-    #[error("{what} took longer than {limit:?}")]
+    #[error("{what} timed out after {limit:?}")]
     Timeout {
         /// What was waited for.
         what: &'static str,

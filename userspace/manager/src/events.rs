@@ -4,7 +4,7 @@
 //! read at their own speed and never hold back the state machine: it shares what it wrote, and
 //! messages are made of that when somebody reads.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -23,17 +23,26 @@ const KEPT_BYTES: usize = 128 << 20;
 pub struct Committed {
     /// Its Raft index.
     pub index: u64,
-    /// The leader's clock when it proposed the batch.
-    pub at_ns: u64,
+    /// When it was proposed, and for whom.
+    pub origin: Origin,
     /// What it changed.
     pub events: Arc<Vec<Written>>,
     /// How long the batch was: about what its events hold.
     bytes: usize,
 }
 
+/// What events take from their batch.
+#[derive(Clone, Debug, Default)]
+pub struct Origin {
+    /// The leader's clock when it proposed the batch.
+    pub at_ns: u64,
+    /// Who asked for each change, by object id.
+    pub users: BTreeMap<String, String>,
+}
+
 /// The watcher's index has left the ring.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("events after index {after} are not kept any more, the oldest kept follow {floor}: resync")]
+#[error("events after index {after} are no longer retained; history starts after {floor}: resync")]
 pub struct TooOld {
     /// What was asked for.
     pub after: u64,
@@ -70,14 +79,13 @@ impl Events {
         Self { ring: Mutex::new(ring), applied: watch::Sender::new(0) }
     }
 
-    /// Takes in what the entry at `index` changed, a batch of so many bytes, `at_ns` by the clock
-    /// of who proposed it.
-    pub fn publish(&self, index: u64, at_ns: u64, bytes: usize, events: Arc<Vec<Written>>) {
+    /// Takes in what the entry at `index` changed, a batch of so many bytes.
+    pub fn publish(&self, index: u64, origin: Origin, bytes: usize, events: Arc<Vec<Written>>) {
         if !events.is_empty() {
             let mut ring = self.ring.lock();
             ring.events += events.len();
             ring.bytes += bytes;
-            ring.batches.push_back(Committed { index, at_ns, events, bytes });
+            ring.batches.push_back(Committed { index, origin, events, bytes });
             while (ring.events > ring.kept || ring.bytes > KEPT_BYTES)
                 && ring.batches.len() > 1
                 && let Some(gone) = ring.batches.pop_front()
@@ -134,7 +142,7 @@ mod tests {
     }
 
     fn publish(events: &Events, index: u64) {
-        events.publish(index, 0, 0, Arc::new(vec![written()]));
+        events.publish(index, Origin::default(), 0, Arc::new(vec![written()]));
     }
 
     fn indexes(events: &Events, after: u64) -> Result<Vec<u64>, TooOld> {
@@ -172,9 +180,9 @@ mod tests {
         for index in [3, 5, 9] {
             publish(&events, index);
         }
-        events.publish(11, 0, 0, Arc::new(vec![written(); 3]));
+        events.publish(11, Origin::default(), 0, Arc::new(vec![written(); 3]));
         assert_eq!(indexes(&events, 5), Ok(vec![9, 11]));
-        events.publish(12, 0, 0, Arc::new(vec![written(); 9]));
+        events.publish(12, Origin::default(), 0, Arc::new(vec![written(); 9]));
         assert_eq!(indexes(&events, 11), Ok(vec![12]), "the newest stays, however large");
         assert!(indexes(&events, 9).is_err());
     }
@@ -183,11 +191,11 @@ mod tests {
     fn heavy_batches_push_out_others_too() {
         let events = Events::default();
         for index in 1..=5 {
-            events.publish(index, 0, KEPT_BYTES / 3, Arc::new(vec![written()]));
+            events.publish(index, Origin::default(), KEPT_BYTES / 3, Arc::new(vec![written()]));
         }
         assert_eq!(indexes(&events, 2), Ok(vec![3, 4, 5]));
         assert!(indexes(&events, 1).is_err());
-        events.publish(6, 0, 2 * KEPT_BYTES, Arc::new(vec![written()]));
+        events.publish(6, Origin::default(), 2 * KEPT_BYTES, Arc::new(vec![written()]));
         assert_eq!(indexes(&events, 5), Ok(vec![6]), "the newest stays, however heavy");
         publish(&events, 7);
         assert_eq!(indexes(&events, 6), Ok(vec![7]));
@@ -196,7 +204,7 @@ mod tests {
     #[test]
     fn an_entry_without_events_still_moves_the_applied_index() {
         let events = Events::default();
-        events.publish(4, 0, 0, Arc::default());
+        events.publish(4, Origin::default(), 0, Arc::default());
         assert_eq!((*events.applied().borrow(), indexes(&events, 0)), (4, Ok(vec![])));
     }
 }

@@ -42,7 +42,7 @@ const MAX_REASON: usize = 200;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExternalCaError {
     /// The cluster's specification names none, and the cluster has no key of its own.
-    #[error("the cluster does not have the key of its root, and no external CA is set")]
+    #[error("the cluster does not have its root CA key, and no external CA is set")]
     None,
     /// Not `https://HOST[:PORT]/PATH`.
     #[error("external CA: {url:?} is not of the form https://HOST[:PORT]/PATH")]
@@ -51,19 +51,19 @@ pub(crate) enum ExternalCaError {
     #[error("external CA {url} cannot be reached: {cause}")]
     Unreachable { url: String, cause: HttpsError },
     /// No answer in time.
-    #[error("external CA {url} did not answer within {} s", TIMEOUT.as_secs())]
+    #[error("external CA {url} did not respond within {} s", TIMEOUT.as_secs())]
     Timeout { url: String },
     /// The connection ended, or it does not speak HTTP.
-    #[error("external CA {url} did not answer: {cause}")]
+    #[error("external CA {url} did not respond: {cause}")]
     Broken { url: String, cause: String },
     /// It said no.
     #[error("external CA {url} refused to sign: {reason}")]
     Refused { url: String, reason: String },
     /// What came is not what CFSSL answers.
-    #[error("external CA {url} did not answer as CFSSL does (HTTP status {status})")]
+    #[error("external CA {url} returned an invalid CFSSL response (HTTP status {status})")]
     Answer { url: String, status: u16 },
     /// What it signed is of no use.
-    #[error("external CA {url} gave a certificate that cannot be used: {cause}")]
+    #[error("external CA {url} returned an invalid certificate: {cause}")]
     Certificate { url: String, cause: VerifyError },
 }
 

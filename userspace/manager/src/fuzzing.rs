@@ -14,11 +14,11 @@ use serde::de::DeserializeOwned;
 use shoal_api::{Batch, Cluster, RaftMessage};
 use shoal_control::Store;
 
-use crate::snapshot as file;
-use crate::types::{
+use crate::consensus::types::{
     Entry, LogId, Proposal, SnapshotMeta, TypeConfig, Vote, decode, encode, from_message,
     to_message,
 };
+use crate::storage::snapshot as file;
 
 /// Reads bytes as the message that arrives at one of Raft's calls, or as its answer.
 ///
@@ -90,7 +90,7 @@ pub fn a_snapshot(cluster_id: &str) -> Vec<u8> {
 #[must_use]
 pub fn raft_seeds() -> Vec<(u8, Vec<u8>)> {
     let service = shoal_api::Service { id: "s".into(), ..Default::default() };
-    let batch = Batch { changes: vec![service.put()], now_ns: 7 };
+    let batch = Batch { changes: vec![service.put()], now_ns: 7, ..Batch::default() };
     let entry = Entry { log_id: log_id(), payload: EntryPayload::Normal(Proposal(batch)) };
     let vote = Vote::new(3, 1);
     let append = AppendEntriesRequest::<TypeConfig> {

@@ -20,7 +20,7 @@ use shoal_api::write_result::Result as Of;
 use shoal_api::{
     IssuedCertificate, JoinRequest, JoinResponse, LeaveWrite, ManagerAddress, RenewWrite,
 };
-use shoal_control::Store;
+use shoal_control::{ClockCorrection, Store, cluster_time};
 use shoal_identity::BackupKey;
 use shoal_loops::{Watchdog, supervise};
 use tokio::runtime::Runtime;
@@ -31,31 +31,31 @@ use tonic::Status;
 use tonic::service::Routes;
 use tracing::{info, warn};
 
-use crate::address_book::AddressBook;
-use crate::announce::Announcer;
 use crate::backup::{self, NodeFiles, Source};
-use crate::compaction;
 use crate::config::Config;
+use crate::consensus::address_book::AddressBook;
+use crate::consensus::announce::Announcer;
+use crate::consensus::leadership_log;
+use crate::consensus::links::Links;
+use crate::consensus::network::Network;
+use crate::consensus::raft_tick;
+use crate::consensus::state_machine::Raft;
+use crate::consensus::state_machine::{StateMachine, View};
+use crate::consensus::timing::AdaptiveTiming;
+use crate::consensus::types::Identity;
+use crate::consensus::types::{Peer, SnapshotMeta, TypeConfig};
 use crate::error::ManagerError;
-use crate::force;
 use crate::founding::Founding;
-use crate::identity::{self, LOG, explain};
-use crate::key_rotation::KeyRotation;
 use crate::leader::{Clocks, LastHeard, Leadership, Mailbox, Reply};
-use crate::leadership_log;
-use crate::links::Links;
-use crate::log_store::{self, LogStore, OpenError};
-use crate::network::Network;
 use crate::platform::Env;
-use crate::raft_tick;
 use crate::rpc::{self, Shared};
-use crate::snapshot;
-use crate::state_machine::Raft;
-use crate::state_machine::{StateMachine, View};
-use crate::timing::AdaptiveTiming;
-use crate::types::Identity;
-use crate::types::{Peer, SnapshotMeta, TypeConfig};
-use crate::vault::Vault;
+use crate::storage::compaction;
+use crate::storage::force;
+use crate::storage::identity::{self, LOG, explain};
+use crate::storage::key_rotation::KeyRotation;
+use crate::storage::log_store::{self, LogStore, OpenError};
+use crate::storage::snapshot;
+use crate::storage::vault::Vault;
 
 /// Raft id of the manager that founds a cluster.
 const FOUNDER: u64 = 1;
@@ -106,9 +106,11 @@ impl Manager {
                 identity::disown(&directory)?;
                 Err(ManagerError::Refused { reason: refusal.to_string() })
             }
-            Ok(Err(_dropped)) => Err(ManagerError::raft("it ended while the cluster was founded")),
+            Ok(Err(_dropped)) => {
+                Err(ManagerError::raft("it stopped during cluster initialization"))
+            }
             Err(_late) => {
-                Err(ManagerError::Timeout { what: "founding the cluster", limit: INIT_TIMEOUT })
+                Err(ManagerError::Timeout { what: "initializing the cluster", limit: INIT_TIMEOUT })
             }
         }
     }
@@ -313,7 +315,7 @@ impl Manager {
                 && members.log_id() == metrics.membership_config.log_id()
                 && metrics.current_leader.is_some()
         };
-        self.until(limit, "joining the managers", is_member).await
+        self.until(limit, "joining the Raft cluster", is_member).await
     }
 
     /// `host:port` of the leader, as far as this manager knows.
@@ -371,6 +373,13 @@ impl Manager {
         self.shared.mailbox.is_open()
     }
 
+    /// Whether this host's clock is behind what the cluster has stored.
+    #[must_use]
+    pub fn is_clock_behind(&self) -> bool {
+        let own = crate::platform::wall();
+        ClockCorrection::is_worthwhile(own, cluster_time(&self.shared.view.store(), own, &[]))
+    }
+
     /// Id under which it takes part in Raft.
     #[must_use]
     pub fn raft_id(&self) -> u64 {
@@ -394,7 +403,8 @@ impl Manager {
     pub async fn stopped(&self) -> String {
         tokio::select! {
             reason = self.raft_stopped() => reason,
-            () = self.watchdog.stuck(WATCHDOG_TIMEOUT) => "the leader's loop is stuck".into(),
+            () = self.watchdog.stuck(WATCHDOG_TIMEOUT) => "the leader's control loop is \
+                stalled".into(),
         }
     }
 
@@ -404,7 +414,7 @@ impl Manager {
         while seldom.changed().await.is_ok() {}
         match &self.shared.raft.metrics().borrow_watched().running_state {
             Err(fatal) => fatal.to_string(),
-            Ok(()) => "Raft has ended".into(),
+            Ok(()) => "Raft has stopped".into(),
         }
     }
 
@@ -447,7 +457,7 @@ impl Manager {
         self.hand_over().await;
         self.leadership.abort();
         if let Err(failure) = self.shared.raft.shutdown().await {
-            warn!(%failure, "Raft did not end well");
+            warn!(%failure, "Raft did not shut down cleanly");
         }
         let disk = self.shared.disk.clone();
         self.runtime.shutdown().await;
@@ -470,12 +480,12 @@ impl Manager {
         };
         let Some(to) = to else { return };
         if let Err(failure) = self.shared.raft.trigger().transfer_leader(to).await {
-            warn!(%failure, "leadership was not handed over");
+            warn!(%failure, "leadership transfer failed");
             return;
         }
         let handed_over = |metrics: &RaftMetrics<TypeConfig>| metrics.state != ServerState::Leader;
-        if self.until(TRANSFER_TIMEOUT, "handing leadership over", handed_over).await.is_err() {
-            warn!("no other manager took over in time");
+        if self.until(TRANSFER_TIMEOUT, "transferring leadership", handed_over).await.is_err() {
+            warn!("leadership transfer timed out");
         }
     }
 
@@ -498,7 +508,7 @@ impl Manager {
                     }
                 }
                 if metrics.changed().await.is_err() {
-                    return Err(ManagerError::raft("it has ended"));
+                    return Err(ManagerError::raft("it has stopped"));
                 }
             }
         };
@@ -542,7 +552,7 @@ fn open_machine(
     match (log.purged(), machine.applied()) {
         (Some(_), None) => Err(ManagerError::Lost { path }),
         (Some(purged), Some(applied)) if applied < purged => {
-            let reason = format!("it is of entry {applied}, the log begins after {purged}");
+            let reason = format!("it is at index {applied}, but the log begins after {purged}");
             Err(ManagerError::Damaged { path, reason })
         }
         _ => Ok(machine),

@@ -5,7 +5,7 @@
 use shoal_api::Batch;
 use shoal_control::Store;
 
-use crate::types::{Entry, LogId, SnapshotMeta};
+use crate::consensus::types::{Entry, LogId, SnapshotMeta};
 
 /// Something that a manager does, told at that moment.
 pub enum Observation<'a> {

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use futures::future::BoxFuture;
 use shoal_api::time::Timestamp;
 
+use crate::consensus::types::{Real, Runs};
 use crate::observation::Observation;
-use crate::snapshot_store::{Directory, SnapshotStore};
-use crate::types::{Real, Runs};
+use crate::storage::snapshot_store::{Directory, SnapshotStore};
 
 /// The types that differ between a real machine and a simulated one.
 pub trait Platform: Runs {

@@ -60,13 +60,13 @@ macro_rules! families {
 families! {
     Service {
         ATTEMPTS: Counter "service_connection_attempts" [service]
-            "TCP connections that clients began. Those neither accepted nor refused timed out, or \
-             were abandoned during the handshake.";
+            "TCP connections initiated by clients. Those neither accepted nor refused timed out, \
+             or were abandoned during the handshake.";
         CONNECTIONS: Counter "service_connections" [service, result]
             "TCP connections by result: accepted after a complete handshake, or refused by the task.";
         RESETS: Counter "service_resets" [service, by]
             "Connections that ended with a reset: by the client, by the task, or as stale because \
-             their own task was gone.";
+             their task no longer existed.";
         OPEN: Gauge "service_open_connections" [service]
             "Accepted connections that neither side has closed.";
         HANDSHAKE: Histogram "service_handshake_seconds" [service]
@@ -87,13 +87,14 @@ families! {
         BUILD: Gauge "build_info" [version] "Always 1; the label has the daemon's version.";
         INGRESS_PACKETS: Counter "ingress_packets" [service]
             "Packets that this node load-balanced to a service, for published ports and virtual IPs.";
-        INGRESS_BYTES: Counter "ingress_bytes" [service] "Bytes of those packets.";
+        INGRESS_BYTES: Counter "ingress_bytes" [service]
+            "Bytes that this node load-balanced to a service.";
         DROPS: Counter "datapath_dropped_packets" [reason]
             "Packets that the BPF programs dropped or rejected, by the reason's counter.";
         PACKETS: Counter "datapath_packets" [reason] "All other counters of the BPF programs.";
         MAP_ENTRIES: Gauge "map_entries" [map]
-            "Entries in use in the maps that traffic and tasks fill: flows, snat and endpoints.";
-        MAP_CAPACITY: Gauge "map_capacity" [map] "Entries that these maps were made for.";
+            "Entries in use in the dynamic BPF maps: flows, snat and endpoints.";
+        MAP_CAPACITY: Gauge "map_capacity" [map] "Capacity of the dynamic BPF maps, in entries.";
         SNAT_PORTS: Gauge "snat_ports_used" []
             "SNAT ports in use towards the busiest destination address and port.";
         SNAT_CAPACITY: Gauge "snat_ports_capacity" [] "SNAT ports for each destination.";
@@ -102,42 +103,52 @@ families! {
         CONNECTED: Gauge "node_connected" [] "1 while the node has a session with the leader, else 0.";
         SUSPECTED: Gauge "peers_suspected" [] "Nodes that do not respond to this node's probes.";
         TUNNEL_PEERS: Gauge "tunnel_peers" [form, state]
-            "Other nodes by the form of bulk TCP flows to them (tagged, vxlan or wireguard), and by \
-             the state of the tunnel bypass.";
+            "Peer nodes by the encapsulation of bulk TCP flows to them (tagged, vxlan or \
+             wireguard), and by the state of the tunnel bypass.";
         TUNNEL_RECEIVED: Counter "tunnel_received_packets" []
-            "Packets of clients and tasks that came from other nodes, in any form.";
+            "Client and task packets received from other nodes, in any encapsulation.";
         TUNNEL_FAST_PATH: Counter "tunnel_fast_path_packets" [form]
-            "Those that did not go through the VXLAN device. The rest took the slow path.";
+            "Packets from other nodes that took the fast path, bypassing the VXLAN device.";
         ENCRYPTION: Gauge "encryption_phase" [phase]
-            "1 for how far all traffic between nodes is encrypted: off, prepare, send or enforce.";
+            "1 for the current phase of cluster-wide encryption: off, prepare, send or enforce.";
         WIREGUARD_PEER: Gauge "wireguard_peer_state" [peer, state]
-            "1 for the state of each WireGuard peer, while anything is encrypted.";
+            "1 for the state of each WireGuard peer, while encryption is enabled.";
         WIREGUARD_HANDSHAKE: Gauge "wireguard_peer_handshake_timestamp_seconds" [peer]
             "The last handshake with each peer, in seconds since the Unix epoch; 0 for none.";
         CERTIFICATE: Gauge "certificate_expiry_timestamp_seconds" []
             "When this node's certificate expires, in seconds since the Unix epoch.";
         CERTIFICATE_LIFETIME: Gauge "certificate_lifetime_seconds" []
-            "For how long it is valid in all.";
+            "Total validity period of this node's certificate.";
         LOCKED: Gauge "manager_locked" [] "1 while the node waits for its unlock key, else 0.";
     }
     Manager {
-        LEADER: Gauge "raft_leader" [] "1 if this manager leads with a quorum behind it, else 0.";
-        TERM: Gauge "raft_term" [] "The Raft term, which grows with each election.";
+        LEADER: Gauge "raft_leader" [] "1 if this manager is the leader and has a quorum, else 0.";
+        TERM: Gauge "raft_term" [] "The Raft term, which increases with each election.";
         APPLIED: Gauge "raft_applied_index" [] "Index of the last Raft entry that was applied.";
-        MANAGERS: Gauge "raft_voters" [] "Managers that vote.";
+        MANAGERS: Gauge "raft_voters" [] "Managers that are Raft voters.";
         COMMITS: Counter "raft_commits" [] "Batches that this manager committed as the leader.";
-        COMMIT_TIME: Counter "raft_commit_seconds" [] "Time that those commits took.";
+        COMMIT_TIME: Counter "raft_commit_seconds" []
+            "Time spent committing batches as the leader.";
     }
     Leader {
         REACHABLE: Gauge "raft_reachable_voters" [] "Managers that respond to the leader, itself included.";
         NODES: Gauge "nodes" [state] "Nodes by state: ready, unknown or down.";
-        TASKS: Gauge "tasks" [state] "Tasks that should run, by state: pending, starting or running.";
-        DESIRED: Gauge "service_desired_tasks" [service, mode] "Tasks that a service should run.";
-        RUNNING: Gauge "service_running_tasks" [service, mode] "Tasks that it runs.";
+        TASKS: Gauge "tasks" [state] "Desired tasks, by state: pending, starting or running.";
+        DESIRED: Gauge "service_desired_tasks" [service, mode] "Desired tasks of a service.";
+        RUNNING: Gauge "service_running_tasks" [service, mode] "Running tasks of a service.";
+        BACKENDS: Gauge "service_external_backends" [service]
+            "External backends of a service, if it has any.";
+        READY_BACKENDS: Gauge "service_ready_external_backends" [service]
+            "External backends that pass the readiness check on at least one node.";
         FAILED: Gauge "service_failed_tasks" [service]
-            "Tasks in its history that failed or were rejected in the last five minutes.";
+            "Tasks of a service that failed or were rejected in the last five minutes.";
+        PENDING: Gauge "service_pending_tasks" [service]
+            "Tasks of a service that are pending scheduling.";
+        OVERDUE: Gauge "service_run_overdue" [service]
+            "1 while the run of a scheduled job blocks the next one, else 0.";
         UPDATE: Gauge "service_update_state" [service, state]
-            "1 for the state of its last update, unless that completed.";
-        REPLICAS_MAX: Gauge "service_replicas_max" [service] "The upper bound of an autoscaled service.";
+            "1 for the state of a service's last update, unless that completed.";
+        REPLICAS_MAX: Gauge "service_replicas_max" [service]
+            "Maximum replicas of an autoscaled service.";
     }
 }

@@ -31,7 +31,7 @@ fn serve_names(filter: &str) -> ExitCode {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     log.log_internal_errors(false).with_ansi(false).without_time().init();
     if let Err(error) = name_server::main() {
-        tracing::error!(%error, "it cannot go on");
+        tracing::error!(%error, "fatal error");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS

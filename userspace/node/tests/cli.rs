@@ -105,7 +105,11 @@ fn a_wrong_command_line_ends_with_125_and_where_to_read() {
         "invalid argument \"8080:http\" for \"--publish\": invalid target port 'http': \
          use a number from 1 to 65535\nSee 'shoal service create --help'.\n",
     );
-    check(&["nope"], 125, "shoal: 'nope' is not a shoal command.\nSee 'shoal --help'.\n");
+    check(
+        &["nope"],
+        125,
+        "shoal: 'nope' is not a shoal command.\nDid you mean `node`?\nSee 'shoal --help'.\n",
+    );
     check(
         &["service", "scale", "web"],
         125,
@@ -115,7 +119,7 @@ fn a_wrong_command_line_ends_with_125_and_where_to_read() {
         &["init", "--advertise-addr", "a b"],
         125,
         "invalid argument \"a b\" for \"--advertise-addr\": expected an IP address or an interface \
-         name, and maybe :PORT\nSee 'shoal init --help'.\n",
+         name, with an optional :PORT\nSee 'shoal init --help'.\n",
     );
     check(&["join", "--token", "t", ":1"], 125, "invalid manager address \":1\": use HOST:PORT\n");
     check(
@@ -134,7 +138,7 @@ fn a_flag_of_a_later_release_is_known_and_refused() {
         let expected = format!("{name} {sentence}\nSee 'shoal service {verb} --help'.\n");
         check(&arguments, 125, &expected);
     };
-    let windows = "is not supported: it means something on Windows only";
+    let windows = "is not supported: it applies only to Windows";
     refused(&["--credential-spec", "file://x"], windows, "create", "rootfs:/");
     refused(&["--isolation=hyperv"], windows, "update", "web");
 }
@@ -160,8 +164,8 @@ fn flags_that_do_not_go_together_are_told_without_a_daemon() {
     check(
         &["service", "create", "--limit-cpu", "half", "rootfs:/"],
         125,
-        "invalid argument \"half\" for \"--limit-cpu\": failed to parse half as a rational number\n\
-         See 'shoal service create --help'.\n",
+        "invalid argument \"half\" for \"--limit-cpu\": failed to parse half as a rational \
+         number: use a number of CPUs, such as 0.5\nSee 'shoal service create --help'.\n",
     );
     check(
         &["service", "update", "--mount-add", "type=tmpfs,bind-propagation=shared", "web"],
@@ -248,7 +252,7 @@ fn a_backup_touches_no_file_that_exists() {
     let path = dir.path().join("b");
     fs::write(&path, "old").unwrap();
     let file = path.to_str().unwrap();
-    let expected = format!("{file} exists already: give another name, or --force to replace it\n");
+    let expected = format!("{file} already exists: use another name, or --force to replace it\n");
     check(&["backup", file], 1, &expected);
     assert_eq!(fs::read(&path).unwrap(), b"old");
     let missing = dir.path().join("no");
@@ -305,8 +309,8 @@ fn a_wrong_secret_or_config_is_told_without_a_daemon() {
     check(
         &["secret", "create", "-d", "vault", "key", "-"],
         125,
-        "--driver is not supported yet: the managers keep secrets themselves\n\
-         See 'shoal secret create --help'.\n",
+        "--driver is not supported yet: secrets are stored in the Raft store\nSee 'shoal secret \
+         create --help'.\n",
     );
     check(
         &["secret", "create", "key", "/dev/null"],

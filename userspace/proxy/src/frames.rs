@@ -27,7 +27,7 @@ where
 {
     let bytes = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     stream::try_unfold(bytes, |mut bytes| async {
-        let broke_off = |_| io::Error::other("the connection broke off");
+        let broke_off = |_| io::Error::other("the connection was lost");
         let length = bytes.read_u32().await.map_err(broke_off)?;
         if length > MESSAGE_MAX {
             return Err(io::Error::other("the response is larger than 1 MiB"));

@@ -31,7 +31,7 @@ pub enum ResponseError {
     #[error("the response is larger than {BODY_MAX_MIB} MiB: check the node's daemon")]
     TooLarge,
     /// The connection ended first.
-    #[error("the node went away: {cause}")]
+    #[error("lost the connection to the node: {cause}")]
     Broken {
         /// What HTTP says.
         cause: String,

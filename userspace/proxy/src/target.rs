@@ -6,9 +6,6 @@
 
 use shoal_api::{Task, TaskState};
 
-/// Shorter host names begin another node's id by chance: `db` does for one node in 540.
-const NODE_PREFIX_MIN: usize = 3;
-
 /// The running task with this id or name.
 ///
 /// A task that the managers have replaced has lost its short name, whatever state its node reports.
@@ -35,10 +32,4 @@ pub fn task_in_container<'t>(tasks: &'t [Task], word: &str) -> Option<&'t Task> 
 #[must_use]
 pub fn is_engine_id(word: &str) -> bool {
     word.len() == 64 && word.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Whether a word abbreviates a node's id so clearly that no host name may take precedence.
-#[must_use]
-pub fn abbreviates_node(word: &str, node_id: &str) -> bool {
-    word.len() >= NODE_PREFIX_MIN && node_id.starts_with(word)
 }

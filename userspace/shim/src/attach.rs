@@ -10,13 +10,14 @@ use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::{MsFlags, mount};
-use nix::sys::stat::{FileStat, Mode, SFlag, fstat, makedev};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstat, makedev, mknod};
+use nix::unistd::{AccessFlags, access};
 use rustix::fs::{OFlags, ResolveFlags};
 use shoal_images::open_inside;
 
@@ -55,7 +56,7 @@ pub(super) fn take(config: &Config) -> Result<Taken<'_>, MountError> {
                     Propagation::Slave => libc::MS_SLAVE,
                     Propagation::Shared => libc::MS_SHARED,
                 };
-                match is_standard_device(&call("look at a mount", fstat(&tree))?) {
+                match is_standard_device(&call("stat a mount", fstat(&tree))?) {
                     true => {
                         let name = mount.target.display().to_string();
                         set(&tree, &name, false, libc::MOUNT_ATTR_RDONLY, kind)?;
@@ -101,8 +102,15 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
             tmpfs(mount)?;
             continue;
         };
-        let stat = call("look at a mount", fstat(tree))?;
+        let stat = call("stat a mount", fstat(tree))?;
         let kind = SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT;
+        if kind == SFlag::S_IFSOCK && taken.shared_around(&mount.target).is_none() {
+            add_to_read_only(&mount.target)?;
+            // In a directory of the host, a server can replace a stale socket, but not a file.
+            if stays_inside(&mount.target).is_ok() {
+                let _ = mknod(&mount.target, kind, Mode::S_IRUSR, 0);
+            }
+        }
         mount_point(&mount.target, kind == SFlag::S_IFDIR)?;
         attach(tree, &mount.target)?;
         if let Some(original) = original {
@@ -128,6 +136,39 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
     Ok(())
 }
 
+/// Creates a missing mount point in a read-only directory, such as the host's `/run`, without
+/// writing there: a tmpfs covers the directory, and gets a mount of each of its entries. Overlayfs
+/// would not do, because sockets do not work through it.
+fn add_to_read_only(target: &Path) -> Result<(), MountError> {
+    let is_read_only = |it: &&Path| access(*it, AccessFlags::W_OK) == Err(Errno::EROFS);
+    let Some(directory) = target.parent().filter(is_read_only).filter(|_| !target.exists()) else {
+        return Ok(());
+    };
+    let what = &format!("mount on {}", target.display());
+    let directory = done(what, stays_inside(directory).and_then(|()| directory.canonicalize()))?;
+    let (mut links, mut trees) = (Vec::new(), Vec::new());
+    for entry in done(what, fs::read_dir(&directory))? {
+        let path = done(what, entry)?.path();
+        match fs::read_link(&path) {
+            Ok(link) => links.push((link, path)),
+            // The host may have deleted it meanwhile.
+            Err(_) => trees.extend(bound(&path, true).map(|tree| (tree, path.is_dir(), path))),
+        }
+    }
+    let source = Source::Tmpfs { size_bytes: 0, mode: 0o755 };
+    tmpfs(&Mount { target: directory.clone(), read_only: false, source })?;
+    for (tree, is_directory, path) in trees {
+        mount_point(&path, is_directory)?;
+        attach(&tree, &path)?;
+    }
+    for (link, path) in links.iter().filter(|(_, it)| it.file_name() != target.file_name()) {
+        done(what, symlink(link, path))?;
+    }
+    mount_point(target, false)?;
+    let cover = done(what, fs::File::open(directory))?;
+    set(&cover.into(), "the socket's directory", false, libc::MOUNT_ATTR_RDONLY, 0)
+}
+
 /// The image's directory from which an empty volume is populated, if there is one.
 fn original(mount: &Mount) -> Option<OwnedFd> {
     let Source::Volume { copy: true, .. } = mount.source else { return None };
@@ -150,7 +191,7 @@ impl Taken<'_> {
 
 /// A copy of the mount at `path`.
 pub(super) fn bound(path: &Path, recursive: bool) -> Result<OwnedFd, MountError> {
-    let what = || format!("bind {}", path.display());
+    let what = || format!("bind-mount {}", path.display());
     let text = CString::new(path.as_os_str().as_bytes())
         .map_err(|error| MountError::Call { what: what(), source: error.into() })?;
     sys::open_tree(AT_FDCWD, &text, recursive)
@@ -177,7 +218,7 @@ fn volume(path: &Path, subpath: &Path, recursive: bool) -> Result<OwnedFd, Mount
 fn reason(errno: Errno) -> &'static str {
     match errno {
         Errno::ENOENT => "no such file or directory",
-        Errno::EXDEV => "it leads out of the volume",
+        Errno::EXDEV => "it resolves to a path outside the volume",
         other => other.desc(),
     }
 }
@@ -238,7 +279,7 @@ pub(super) fn stays_inside(path: &Path) -> io::Result<()> {
     let found = path.ancestors().map(|path| openat2(AT_FDCWD, path, how));
     match found.into_iter().find(|found| !matches!(found, Err(Errno::ENOENT))) {
         Some(Err(Errno::ELOOP)) => {
-            Err(io::Error::other("it leads through links of /proc, or in a circle"))
+            Err(io::Error::other("it has a symlink loop, or a magic link of /proc"))
         }
         _ => Ok(()),
     }
@@ -252,7 +293,7 @@ pub(super) fn mount_point(target: &Path, is_directory: bool) -> Result<(), Mount
         let fits = there.is_dir() == is_directory;
         return if fits { Ok(()) } else { Err(MountError::Kind { path }) };
     }
-    let what = format!("make {}", target.display());
+    let what = format!("create {}", target.display());
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o755);
     if is_directory {

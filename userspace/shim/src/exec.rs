@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sched::{CloneFlags, setns};
@@ -74,18 +74,16 @@ pub(super) fn run(mut args: impl Iterator<Item = OsString>) -> Result<i32, ShimE
     let exec = env::var(COMMAND).ok().and_then(|json| serde_json::from_str(&json).ok());
     let exec: Exec = exec.ok_or(ShimError::Usage)?;
     // The task could look into this process as soon as it is in its namespaces.
-    prctl::set_dumpable(false).map_err(|errno| step("hide from the task", errno.into()))?;
-    chdir(Path::new(&dir)).map_err(|errno| step("enter the task's directory", errno.into()))?;
-    let config = fs::read(CONFIG).map_err(|source| step("read config.json", source))?;
-    let config: Config = serde_json::from_slice(&config)
-        .map_err(|error| step("read config.json", io::Error::other(error)))?;
-    let config = changed(config, &exec);
-    enter(&config)?;
-    let relay = Relay::new(exec.streams).map_err(|source| step("make its streams", source))?;
+    prctl::set_dumpable(false)
+        .map_err(|errno| step("make the process non-dumpable", errno.into()))?;
+    let config = changed(read_config(dir.as_ref())?, &exec);
+    enter(&NAMESPACES, &config.cgroups)?;
+    let relay =
+        Relay::new(exec.streams).map_err(|source| step("create its standard streams", source))?;
     // The next process to be forked is the first that is in the task's process namespace.
     match sys::fork().map_err(|errno| step("fork", errno.into()))? {
         Some(command) => {
-            relay::serve(relay, command).map_err(|source| step("serve the command", source))
+            relay::serve(relay, command).map_err(|source| step("relay the command's I/O", source))
         }
         None => {
             let Err(error) = become_command(&config, relay);
@@ -93,6 +91,13 @@ pub(super) fn run(mut args: impl Iterator<Item = OsString>) -> Result<i32, ShimE
             std::process::exit(CANNOT_RUN)
         }
     }
+}
+
+/// Changes to a task's directory, and reads its configuration.
+pub(super) fn read_config(dir: &Path) -> Result<Config, ShimError> {
+    chdir(dir).map_err(|errno| step("change to the task directory", errno.into()))?;
+    let config = fs::read(CONFIG).and_then(|json| Ok(serde_json::from_slice(&json)?));
+    config.map_err(|source| step("read config.json", source))
 }
 
 /// How the command runs: as the task does, but for what is asked.
@@ -110,21 +115,21 @@ fn changed(mut config: Config, exec: &Exec) -> Config {
 }
 
 /// Enters the task's cgroups and namespaces.
-fn enter(config: &Config) -> Result<(), ShimError> {
+pub(super) fn enter(kinds: &[(&str, CloneFlags)], cgroups: &[PathBuf]) -> Result<(), ShimError> {
     let running = || match status() {
         Ok(Reply { stage: Stage::Running, pid, .. }) => Ok(pid),
         Ok(_) => Err(ShimError::Task("the task is not running".into())),
-        Err(source) => Err(step("ask the task's shim", source)),
+        Err(source) => Err(step("query the task's shim", source)),
     };
     let task = running()?;
     let mut namespaces = Vec::new();
-    for (name, kind) in NAMESPACES {
+    for &(name, kind) in kinds {
         let namespace = File::open(format!("/proc/{task}/ns/{name}"));
         namespaces.push((namespace.map_err(|source| step("find the task", source))?, kind));
     }
     // The process had not been waited for a moment later, so the number was still its own.
     running()?;
-    for cgroup in &config.cgroups {
+    for cgroup in cgroups {
         join(cgroup, Pid::this()).map_err(|source| step("enter the task's cgroup", source))?;
     }
     for (namespace, kind) in namespaces {
@@ -148,7 +153,7 @@ fn status() -> io::Result<Reply> {
 fn become_command(config: &Config, relay: Relay) -> Result<Infallible, String> {
     // Whoever waits for it may be told to stop waiting.
     prctl::set_pdeathsig(Signal::SIGKILL)
-        .map_err(|errno| format!("set the death signal: {}", errno.desc()))?;
+        .map_err(|errno| format!("set the parent-death signal: {}", errno.desc()))?;
     relay.take().map_err(|error| format!("set standard streams: {error}"))?;
     init::become_command(config, None)
 }

@@ -33,7 +33,7 @@ pub(super) fn take(
         return Ok(Vec::new());
     }
     // No core dump of this process, until it runs the command.
-    call("forbid core dumps", prctl::set_dumpable(false))?;
+    call("disable core dumps", prctl::set_dumpable(false))?;
     directory(FILES)?;
     fresh(FILES, "ramfs", MsFlags::MS_NOSUID | MsFlags::MS_NODEV, "mode=700")?;
     let mut data = File::from(data);

@@ -67,30 +67,33 @@ fn set_up(
     data: OwnedFd,
 ) -> Result<OwnedFd, String> {
     // Without the shim nobody would record how the task ends.
-    prctl::set_pdeathsig(Signal::SIGKILL).map_err(|errno| failed("set the death signal", errno))?;
+    prctl::set_pdeathsig(Signal::SIGKILL)
+        .map_err(|errno| failed("set the parent-death signal", errno))?;
     setsid().map_err(|errno| failed("start a session", errno))?;
     hear(control, GO)?;
     let namespaces = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWCGROUP;
-    unshare(namespaces).map_err(|errno| failed("make namespaces", errno))?;
+    unshare(namespaces).map_err(|errno| failed("create namespaces", errno))?;
     if !config.host_network {
-        unshare(CloneFlags::CLONE_NEWNET).map_err(|errno| failed("make a network", errno))?;
+        unshare(CloneFlags::CLONE_NEWNET)
+            .map_err(|errno| failed("create the network namespace", errno))?;
         sys::set_loopback_up().map_err(|error| format!("set the loopback up: {error}"))?;
     }
     sethostname(&config.hostname).map_err(|errno| failed("set the host name", errno))?;
     let parameters = mounts::enter_root(config, data).map_err(|error| error.to_string())?;
     if config.tty {
-        let terminal = terminal::take().map_err(|errno| failed("make a terminal", errno))?;
+        let terminal =
+            terminal::take().map_err(|errno| failed("allocate a pseudo-terminal", errno))?;
         let name = ptsname_r(&terminal).map_err(|errno| failed("find the terminal", errno))?;
         mounts::console(&name).map_err(|error| error.to_string())?;
         terminal::hand_over(&terminal, control, READY)
-            .map_err(|errno| failed("say ready", errno))?;
+            .map_err(|errno| failed("signal readiness", errno))?;
     } else {
         standard_streams(output, config.open_stdin)
             .map_err(|errno| failed("set standard streams", errno))?;
-        write(control, READY).map_err(|errno| failed("say ready", errno))?;
+        write(control, READY).map_err(|errno| failed("signal readiness", errno))?;
     }
     hear(control, START)?;
     Ok(parameters)
@@ -99,8 +102,8 @@ fn set_up(
 /// Waits for the shim's word.
 fn hear(control: &OwnedFd, word: &[u8]) -> Result<(), String> {
     let mut buffer = [0; 16];
-    let length = read(control, &mut buffer).map_err(|errno| failed("hear the shim", errno))?;
-    if &buffer[..length] == word { Ok(()) } else { Err("the shim is gone".into()) }
+    let length = read(control, &mut buffer).map_err(|errno| failed("read from the shim", errno))?;
+    if &buffer[..length] == word { Ok(()) } else { Err("the shim has exited".into()) }
 }
 
 fn standard_streams([stdout, stderr]: [&OwnedFd; 2], open_stdin: bool) -> nix::Result<()> {
@@ -129,7 +132,7 @@ pub(super) fn become_command(
 ) -> Result<Infallible, String> {
     // From here on, paths are the task's and its image's own words, and `/proc/self/fd` would lead
     // them to what this process still has of the host.
-    sys::close_all_but(control).map_err(|error| format!("close descriptors: {error}"))?;
+    sys::close_all_but(control).map_err(|error| format!("close file descriptors: {error}"))?;
     let (passwd, group) = (user::text_of("/etc/passwd"), user::text_of("/etc/group"));
     let identity = user::find(&config.user, &config.groups, &passwd, &group)
         .map_err(|error| error.to_string())?;
@@ -141,15 +144,18 @@ pub(super) fn become_command(
     if !config.env.iter().any(|entry| entry.starts_with("HOME=")) {
         env.extend(strings(&[format!("HOME={}", identity.home)])?);
     }
+    let init = config.init.then(reaper::Init::copy);
     settings::set_limits(config)?;
-    own_streams(&identity).map_err(|errno| failed("give the streams away", errno))?;
+    own_streams(&identity).map_err(|errno| failed("chown the standard streams", errno))?;
     sys::reset_signals().map_err(|errno| failed("reset signals", errno))?;
     privileges::drop_privileges(config, &identity)
         .map_err(|error| format!("drop privileges: {error}"))?;
     // A change of identity may have cleared it.
-    prctl::set_pdeathsig(Signal::SIGKILL).map_err(|errno| failed("set the death signal", errno))?;
-    if config.init {
-        reaper::stay_behind()?;
+    prctl::set_pdeathsig(Signal::SIGKILL)
+        .map_err(|errno| failed("set the parent-death signal", errno))?;
+    if let Some(init) = init {
+        init.and_then(reaper::Init::start)
+            .map_err(|error| format!("start the init process: {error}"))?;
     }
     let path = CString::new(path).map_err(|_| format!("exec: {name:?}: invalid argument"))?;
     execve(&path, &argv, &env).map_err(|errno| format!("exec: {name:?}: {}", reason(errno)))
@@ -161,7 +167,7 @@ fn enter_directory(dir: &str) -> Result<(), String> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let how = OpenHow::new().flags(flags).resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS);
     let directory = openat2(AT_FDCWD, dir, how).map_err(|errno| match errno {
-        Errno::ELOOP => failed("it leads through links of /proc, or in a circle".into()),
+        Errno::ELOOP => failed("it has a symlink loop, or a magic link of /proc".into()),
         errno => failed(reason(errno)),
     })?;
     fchdir(&directory).map_err(|errno| failed(reason(errno)))?;
@@ -210,7 +216,7 @@ fn strings(texts: &[String]) -> Result<Vec<CString>, String> {
         .iter()
         .map(|text| CString::new(text.as_str()))
         .collect::<Result<_, _>>()
-        .map_err(|_| "command and environment cannot hold a zero byte".into())
+        .map_err(|_| "command and environment cannot contain a NUL byte".into())
 }
 
 fn failed(what: &str, errno: Errno) -> String {

@@ -33,9 +33,9 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> Result<(), ShimError>
     unshare(CloneFlags::CLONE_NEWNS).map_err(|errno| step("unshare", errno.into()))?;
     let (none, private) = (None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE);
     mount(none, "/", none, private, none)
-        .map_err(|errno| step("cut off the host's mounts", errno.into()))?;
+        .map_err(|errno| step("make the mounts private", errno.into()))?;
     let data = io::stdin().as_fd().try_clone_to_owned();
-    let data = data.map_err(|source| step("take the files' data", source))?;
+    let data = data.map_err(|source| step("receive the files' data", source))?;
     let said = |error: super::mounting::MountError| ShimError::Task(error.to_string());
     let taken = files::take(&places, data).map_err(said)?;
     let place = |path: &str| {
@@ -45,10 +45,10 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> Result<(), ShimError>
     let expected = place(STARTER_SOCKET)?;
     // With it come the container's root and paths.
     setns(container, CloneFlags::CLONE_NEWNS)
-        .map_err(|errno| step("enter the container", errno.into()))?;
+        .map_err(|errno| step("enter the container's mount namespace", errno.into()))?;
     // It may have ended, and its number be another process's.
     if place(STARTER_SOCKET_INSIDE)? != expected {
-        return Err(ShimError::Task("the container is gone".into()));
+        return Err(ShimError::Task("the container no longer exists".into()));
     }
     taken.iter().try_for_each(|(target, tree)| attach::attach(tree, target)).map_err(said)
 }

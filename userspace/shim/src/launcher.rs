@@ -27,11 +27,11 @@ const PATH_MAX: usize = 4_096;
 /// Serves until the daemon is gone.
 pub(super) fn run() -> Result<(), ShimError> {
     // Nobody waits for what is forked here: it says itself how it went.
-    sys::forget_children(true).map_err(|errno| step("forget children", errno.into()))?;
+    sys::forget_children(true).map_err(|errno| step("ignore SIGCHLD", errno.into()))?;
     let mut dir = [0; PATH_MAX];
     loop {
         let (length, descriptors) = sys::read_with_descriptors(io::stdin().as_fd(), &mut dir)
-            .map_err(|errno| step("hear the daemon", errno.into()))?;
+            .map_err(|errno| step("read from the daemon", errno.into()))?;
         if length == 0 {
             return Ok(());
         }
@@ -54,7 +54,7 @@ fn go_on(dir: &Path, data: OwnedFd, answer: OwnedFd) -> ! {
         dup2_stdin(data)?;
         dup2_stderr(answer)
     };
-    let launched = begun().map_err(|errno| step("take the task's streams", errno.into()));
+    let launched = begun().map_err(|errno| step("receive the task's streams", errno.into()));
     // For people who look for a task among the processes.
     let _ = sys::set_command_line(&[b"shoal", b"shim", b"--dir", dir.as_os_str().as_bytes()]);
     let (said, code) = match launched.and_then(|()| launch(dir)) {

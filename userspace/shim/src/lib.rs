@@ -8,6 +8,7 @@
 
 mod attach;
 mod complaints;
+mod copy;
 mod devices;
 pub mod exec;
 mod executable;
@@ -54,6 +55,9 @@ pub use remount::{has_mounted, remount_socket};
 use shoal_images::remove_tree;
 pub use sys::{close_inherited, read_with_descriptors};
 
+/// The executable of `bin/shoal-starter.rs`, with which an engine's containers begin.
+pub static STARTER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/starter"));
+
 /// How long the namespaces and the root may take to make.
 const SET_UP_SECONDS: i64 = 20;
 
@@ -80,8 +84,8 @@ enum ShimError {
 /// error); the shim itself goes on in the background.
 ///
 /// In the place of `--dir`, `--launcher` starts the shims of all tasks (`launcher.rs`), `--exec`
-/// runs a further command in a task (`exec.rs`), and `--lend` gives a container of an engine its
-/// secrets and configs (`inject_secrets.rs`).
+/// runs a further command in a task (`exec.rs`), `--copy` reads or writes its files (`copy.rs`),
+/// and `--lend` gives a container of an engine its secrets and configs (`inject_secrets.rs`).
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
     priority::give_up();
     if let Err(error) = executable::run_read_only() {
@@ -92,6 +96,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
     let flag = args.next().unwrap_or_default();
     let done = match flag.to_str() {
         Some("--exec") => exec::run(args),
+        Some("--copy") => copy::run(args),
         Some("--lend") => inject_secrets::run(args).map(|()| 0),
         Some("--launcher") => launcher::run().map(|()| 0),
         Some("--dir") => directory(args).and_then(|dir| launch(&dir)).map(|()| 0),
@@ -110,7 +115,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
 
 /// The process that the daemon waits for: forks the shim and passes on how it fared.
 fn launch(dir: &Path) -> Result<(), ShimError> {
-    sys::close_on_exec_from(sys::FIRST).map_err(|source| step("close descriptors", source))?;
+    sys::close_on_exec_from(sys::FIRST).map_err(|source| step("close file descriptors", source))?;
     chdir(dir).map_err(|errno| step("enter the task's directory", errno.into()))?;
     let (hear, tell) = pipe2(OFlag::O_CLOEXEC).map_err(|errno| step("pipe", errno.into()))?;
     if sys::fork().map_err(|errno| step("fork", errno.into()))?.is_none() {
@@ -159,9 +164,9 @@ fn keep(tell: &OwnedFd) -> i32 {
 fn prepare() -> Result<server::Shim, ShimError> {
     setsid().map_err(|errno| step("start a session", errno.into()))?;
     let data = io::stdin().as_fd().try_clone_to_owned();
-    let data = data.map_err(|source| step("take the files' data", source))?;
+    let data = data.map_err(|source| step("receive the files' data", source))?;
     own_streams().map_err(|source| step("open the shim's log", source))?;
-    let lock = lock().map_err(|source| step("another shim keeps this task", source))?;
+    let lock = lock().map_err(|source| step("another shim supervises this task", source))?;
     let config = fs::read(CONFIG).map_err(|source| step("read config.json", source))?;
     let config: Config = serde_json::from_slice(&config)
         .map_err(|error| step("read config.json", io::Error::other(error)))?;
@@ -194,15 +199,19 @@ fn prepare() -> Result<server::Shim, ShimError> {
     for cgroup in &config.cgroups {
         join(cgroup, task).map_err(|source| step("enter the task's cgroup", source))?;
     }
-    write(&control, init::GO).map_err(|errno| step("wake the task", errno.into()))?;
+    write(&control, init::GO).map_err(|errno| step("signal the task to continue", errno.into()))?;
     let mut word = [0; 4_096];
     let terminal = match sys::read_with_descriptor(control.as_fd(), &mut word) {
         Ok((length, terminal)) if &word[..length] == init::READY => terminal,
-        Ok((0, _)) => return Err(ShimError::Task("the task died while its root was made".into())),
+        Ok((0, _)) => {
+            return Err(ShimError::Task(
+                "the task died while its root file system was set up".into(),
+            ));
+        }
         Ok((length, _)) => {
             return Err(ShimError::Task(String::from_utf8_lossy(&word[..length]).into_owned()));
         }
-        Err(errno) => return Err(step("wait for the task's root", errno.into())),
+        Err(errno) => return Err(step("wait for the task's rootfs setup", errno.into())),
     };
     // All that a terminal shows is standard output.
     let stdout = terminal.unwrap_or(stdout);
@@ -210,7 +219,7 @@ fn prepare() -> Result<server::Shim, ShimError> {
         allow_threads().map_err(|source| step("return to the shim's PID namespace", source))?;
     }
     server::Shim::new(task, control, [stdout, stderr], config.log, listener, lock)
-        .map_err(|source| step("watch the task", source))
+        .map_err(|source| step("supervise the task", source))
 }
 
 /// The kernel gives no threads to a process whose children would be in another PID namespace. The

@@ -25,7 +25,10 @@ pub(super) enum MountError {
         path: String,
     },
     /// The host would see a secret or a config.
-    #[error("{path} lies in {mount}, whose mounts the host shares: a secret would be seen there")]
+    #[error(
+        "{path} is under {mount}, which has shared mount propagation: a secret would be exposed to \
+         the host"
+    )]
     Shared {
         /// Where the file is to be.
         path: String,
@@ -52,7 +55,7 @@ pub(super) fn directory(path: &str) -> Result<(), MountError> {
         .recursive(true)
         .mode(0o755)
         .create(path)
-        .map_err(|source| MountError::Call { what: format!("make {path}"), source })
+        .map_err(|source| MountError::Call { what: format!("create {path}"), source })
 }
 
 /// Mounts a new file system.

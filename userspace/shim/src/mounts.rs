@@ -93,7 +93,7 @@ pub(super) fn enter_root(config: &Config, data: OwnedFd) -> Result<OwnedFd, Moun
     let mut taken = attach::take(config)?;
     let none = None::<&str>;
     let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-    call("cut off the host's mounts", mount(none, "/", none, private, none))?;
+    call("make the mounts private", mount(none, "/", none, private, none))?;
     let bind = MsFlags::MS_REC | MsFlags::MS_BIND;
     let carried = if config.layers.is_empty() {
         let carried = bind_image(&config.root)?;
@@ -108,16 +108,16 @@ pub(super) fn enter_root(config: &Config, data: OwnedFd) -> Result<OwnedFd, Moun
         let (from, to) = (Path::new(IMAGE).join(&inside), Path::new(ROOT).join(&inside));
         // What another mount hides is not there.
         if from.exists() {
-            let what = format!("bind {}", inside.display());
+            let what = format!("bind-mount {}", inside.display());
             call(&what, mount(Some(&from), &to, none, bind, none))?;
         }
     }
     taken.files = files::take(&config.files, data)?;
-    call("enter the root", chdir(ROOT))?;
+    call("chdir to the rootfs", chdir(ROOT))?;
     // The old root ends up on top of the new one and is taken off: no directory for it is needed.
-    call("make it the root", pivot_root(".", "."))?;
-    call("leave the host's root", umount2(".", MntFlags::MNT_DETACH))?;
-    call("enter the root", chdir("/"))?;
+    call("pivot_root", pivot_root(".", "."))?;
+    call("unmount the old root", umount2(".", MntFlags::MNT_DETACH))?;
+    call("chdir to the rootfs", chdir("/"))?;
 
     let old = umask(Mode::empty());
     let made = populate_root(config, &taken);
@@ -152,7 +152,7 @@ fn bind_image(root: &Path) -> Result<Vec<PathBuf>, MountError> {
     let (none, shown) = (None::<&str>, root.display());
     let bind = MsFlags::MS_REC | MsFlags::MS_BIND;
     directory(IMAGE)?;
-    call(&format!("bind {shown}"), mount(Some(root), IMAGE, none, bind, none))?;
+    call(&format!("bind-mount {shown}"), mount(Some(root), IMAGE, none, bind, none))?;
     let carried = leave_host_mounts()?;
     let closed = libc::MOUNT_ATTR_RDONLY | libc::MOUNT_ATTR_NODEV;
     sys::set_mount(AT_FDCWD, c"image", true, closed, 0)
@@ -206,7 +206,7 @@ fn leave_host_mounts() -> Result<Vec<PathBuf>, MountError> {
         let (leave, keep) = host_mounts(&image)?;
         let (mut left, mut hidden) = (false, false);
         for path in leave {
-            let what = format!("leave {}", path.display());
+            let what = format!("unmount {}", path.display());
             match umount2(&path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
                 // The host removed what it was mounted on, and the mount with it.
                 Err(Errno::ENOENT) => {}
@@ -310,7 +310,7 @@ fn own_file_systems(config: &Config) -> Result<OwnedFd, MountError> {
             let none = None::<&str>;
             let bind = MsFlags::MS_BIND | MsFlags::MS_REC;
             call(
-                &format!("bind {path}"),
+                &format!("bind-mount {path}"),
                 mount(Some(path.as_str()), path.as_str(), none, bind, none),
             )?;
             again(&path, read_only)?;
@@ -343,11 +343,11 @@ fn dev(given: &[Device]) -> Result<(), MountError> {
     for (name, target) in LINKS {
         let path = format!("/dev/{name}");
         symlink(target, &path)
-            .map_err(|source| MountError::Call { what: format!("make {path}"), source })?;
+            .map_err(|source| MountError::Call { what: format!("create {path}"), source })?;
     }
     for path in ["/dev/pts", "/dev/shm"] {
         fs::create_dir(path)
-            .map_err(|source| MountError::Call { what: format!("make {path}"), source })?;
+            .map_err(|source| MountError::Call { what: format!("create {path}"), source })?;
     }
     fresh("/dev/pts", "devpts", sealed, "newinstance,ptmxmode=0666,mode=0620,gid=5")?;
     fresh("/dev/shm", "tmpfs", closed, "mode=1777,size=64m")?;
@@ -356,7 +356,7 @@ fn dev(given: &[Device]) -> Result<(), MountError> {
         attach::mount_point(target, false)?;
         let (from, none) = (by_descriptor(std::slice::from_ref(&node)), None::<&str>);
         let bound = mount(Some(from.as_str()), target, none, MsFlags::MS_BIND, none);
-        call(&format!("bind {}", target.display()), bound)?;
+        call(&format!("bind-mount {}", target.display()), bound)?;
     }
     Ok(())
 }
@@ -375,12 +375,12 @@ fn queues(flags: MsFlags) -> Result<(), MountError> {
 /// Shows the task its terminal as the console, too.
 pub(super) fn console(terminal: &str) -> Result<(), MountError> {
     let (path, none) = ("/dev/console", None::<&str>);
-    let made = |source| MountError::Call { what: format!("make {path}"), source };
+    let made = |source| MountError::Call { what: format!("create {path}"), source };
     // A bind mount of the host's `/dev` has one.
     if !Path::new(path).exists() {
         fs::File::create_new(path).map_err(made)?;
     }
-    call(&format!("bind {path}"), mount(Some(terminal), path, none, MsFlags::MS_BIND, none))
+    call(&format!("bind-mount {path}"), mount(Some(terminal), path, none, MsFlags::MS_BIND, none))
 }
 
 /// Makes the devices on a mount of their own, which [`dev`] covers: a task has `CAP_MKNOD`, and
@@ -391,7 +391,7 @@ fn device_nodes<'a>(
 ) -> Result<Vec<(&'a Path, OwnedFd)>, MountError> {
     fresh("/dev", "tmpfs", flags, "mode=755,size=64k")?;
     let make = |(index, device): (usize, &'a Device)| {
-        let (path, what) = (format!("/dev/{index}"), format!("make {}", device.target.display()));
+        let (path, what) = (format!("/dev/{index}"), format!("create {}", device.target.display()));
         let kind = SFlag::from_bits_truncate(device.mode) & SFlag::S_IFMT;
         let mode = Mode::from_bits_truncate(device.mode & 0o777);
         call(&what, mknod(path.as_str(), kind, mode, device.number))?;
@@ -406,7 +406,7 @@ fn device_nodes<'a>(
 
 /// Covers a file with `/dev/null`, a directory with an empty one; nothing there is nothing to hide.
 fn mask(path: &Path) -> Result<(), MountError> {
-    let what = format!("hide {}", path.display());
+    let what = format!("mask {}", path.display());
     let none = None::<&str>;
     let Ok(metadata) = fs::metadata(path) else { return Ok(()) };
     if metadata.is_dir() {

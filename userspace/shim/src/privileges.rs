@@ -18,7 +18,7 @@ use super::{seccomp, sys};
 pub(super) fn drop_privileges(config: &Config, identity: &Identity) -> io::Result<()> {
     let permitted = sys::permitted_capabilities()?;
     if config.capabilities_needed & !permitted != 0 {
-        return Err(io::Error::other("the daemon itself lacks a capability that is to be added"));
+        return Err(io::Error::other("the daemon itself lacks a requested capability"));
     }
     // A daemon that lacks some of the default ones passes on what it has.
     let wanted = config.capabilities & permitted;

@@ -233,7 +233,7 @@ impl Shim {
             client.answer(&reply);
         }
         if let Err(error) = &written {
-            complain(&format!("cannot record the task's end: {error}"));
+            complain(&format!("cannot record the task's exit status: {error}"));
             return false;
         }
         // Who connects from now on reads the record.
@@ -275,7 +275,7 @@ impl Shim {
                 }
                 Ok(Request::Signal { number }) => {
                     let known = (1..=LAST_SIGNAL).contains(&number);
-                    let error = (!known).then(|| format!("there is no signal {number}"));
+                    let error = (!known).then(|| format!("invalid signal {number}"));
                     if known {
                         self.signal(number);
                     }
@@ -306,7 +306,7 @@ impl Shim {
             Err(errno) => {
                 // It must not run after all, once it was said that it cannot.
                 let _ = kill(self.task, Signal::SIGKILL);
-                self.start_error = Some(format!("the task does not answer: {}", errno.desc()));
+                self.start_error = Some(format!("the task does not respond: {}", errno.desc()));
             }
         }
         self.start_error.clone()

@@ -29,9 +29,8 @@ impl Budget {
     pub(crate) fn take(&self, bytes: usize, at: &At) -> Result<(), Error> {
         let left = self.0.get().checked_sub(bytes).ok_or_else(|| {
             at.error(format!(
-                "with its aliases, variables, port ranges, files and `extends` filled in, the stack \
-                 takes more than {MEBIBYTES} MiB: it repeats itself too often; shorten it, or split \
-                 it into several stacks"
+                "with its aliases, variables, port ranges, files and `extends` expanded, the stack \
+                 exceeds {MEBIBYTES} MiB: shorten it, or split it into several stacks"
             ))
         })?;
         self.0.set(left);

@@ -64,7 +64,9 @@ pub(crate) fn read(
 
 fn nameserver(node: &Node) -> Result<String, String> {
     let text = node.as_text().unwrap_or_default();
-    text.parse::<IpAddr>().map(|_| text.to_owned()).map_err(|_| "it is no address".to_owned())
+    text.parse::<IpAddr>()
+        .map(|_| text.to_owned())
+        .map_err(|_| "it is not an IP address".to_owned())
 }
 
 /// Without blanks, and without what a variable that is not set leaves.
@@ -109,7 +111,7 @@ fn environment(fields: &mut Fields<'_>) -> Result<Vec<String>, Error> {
             Value::Null => env.push(name.clone()),
             Value::Text(text) => env.push(format!("{name}={text}")),
             _ => {
-                let why = format!("the value must be a text, not {}", value.kind());
+                let why = format!("the value must be a string, not {}", value.kind());
                 return Err(fields.fault(&format!("environment: {name}"), value, why));
             }
         }
@@ -125,7 +127,7 @@ fn hosts(fields: &mut Fields<'_>) -> Result<Vec<String>, Error> {
         let (name, address) = text.split_once(':').unwrap_or((text, ""));
         let bare = address.trim_start_matches('[').trim_end_matches(']');
         if bare.parse::<IpAddr>().is_err() && bare != shoal_api::HOST_GATEWAY {
-            let why = format!("'{address}' is no address: write NAME:ADDRESS");
+            let why = format!("'{address}' is not an IP address: write NAME:ADDRESS");
             return Err(fields.fault("extra_hosts", node, why));
         }
         hosts.push(format!("{bare} {name}"));
@@ -168,7 +170,7 @@ fn health(fields: &mut Fields<'_>) -> Result<Option<HealthConfig>, Error> {
     let at = check.at.clone();
     check.end()?;
     if disabled && !config.test.is_empty() {
-        let why = "healthcheck: 'test' and 'disable' contradict each other: keep one";
+        let why = "healthcheck: 'test' and 'disable' are mutually exclusive: keep one";
         return Err(at.error(format!("{}: {why}", fields.what())));
     }
     Ok(Some(match disabled {

@@ -22,7 +22,7 @@ pub(crate) fn read(
     task: &mut TaskSpec,
     endpoint: &mut EndpointSpec,
 ) -> Result<(), Error> {
-    spec.replicas = 1;
+    spec.replicas = task.container.as_ref().is_none_or(|it| !it.image.is_empty()).into();
     let policy = deploy.as_mut().map(|deploy| deploy.part("restart_policy")).transpose()?.flatten();
     task.restart = match (policy, restart) {
         (Some(policy), _) => Some(restarts(policy)?),
@@ -34,10 +34,10 @@ pub(crate) fn read(
     spec.mode = mode.into();
     let replicas = deploy.number("replicas")?;
     if mode.is_global() && replicas.is_some() {
-        let why = "'replicas' means nothing for a global service: take it out";
+        let why = "'replicas' does not apply to a global service: remove it";
         return Err(deploy.at.error(format!("{}: {why}", deploy.what())));
     }
-    spec.replicas = if mode.is_global() { 0 } else { replicas.unwrap_or(1) };
+    spec.replicas = if mode.is_global() { 0 } else { replicas.unwrap_or(spec.replicas) };
     spec.max_concurrent = deploy.number("x-max-concurrent")?;
     spec.labels = deploy.pairs("labels")?;
     spec.update = deploy.part("update_config")?.map(update).transpose()?;

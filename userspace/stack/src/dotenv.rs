@@ -36,7 +36,9 @@ pub(crate) fn read(
         let Some((name, value)) = line.split_once('=') else { continue };
         let name = name.strip_prefix("export ").unwrap_or(name).trim();
         if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(at.error(format!("'{name}' is no name of a variable: write NAME=value")));
+            return Err(
+                at.error(format!("'{name}' is not a valid variable name: write NAME=value"))
+            );
         }
         let filled = |text: &str| variables.interpolate(text, &at);
         let value = match value.trim_start().chars().next().filter(|c| ['"', '\''].contains(c)) {
@@ -45,7 +47,7 @@ pub(crate) fn read(
                 let inner = here.split_once('=').and_then(|(_, value)| value.split_once(quote));
                 let inner = inner.map_or("", |(_, inner)| inner);
                 let end = end(inner, quote)
-                    .ok_or_else(|| at.error(format!("the quotes of {name} do not end")))?;
+                    .ok_or_else(|| at.error(format!("unterminated quote in {name}")))?;
                 number += inner[..end].matches('\n').count();
                 rest = inner[end..].split_once('\n').map_or("", |(_, after)| after);
                 let value = inner[..end].replace("\r\n", "\n");
@@ -112,7 +114,9 @@ pub(crate) fn lines(
             None => (line, None),
         };
         if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(at.error(format!("'{name}' is no name of a variable: write NAME=value")));
+            return Err(
+                at.error(format!("'{name}' is not a valid variable name: write NAME=value"))
+            );
         }
         entries.push((name.to_owned(), value, at));
     }
@@ -127,7 +131,7 @@ pub fn surprise(value: &str) -> Option<&'static str> {
     } else if value.contains(" #") || value.contains("\t#") {
         Some("the # and what follows it")
     } else if value.trim() != value {
-        Some("the blanks around it")
+        Some("the whitespace around it")
     } else {
         None
     }
@@ -172,7 +176,10 @@ mod tests {
     fn a_value_that_loses_its_end_to_a_dollar_sign_is_told() {
         let read = dotenv("A=1\nPASSWORD=open$esame\n").unwrap();
         let notes: Vec<String> = read.notes().iter().map(ToString::to_string).collect();
-        assert_eq!(notes, [".env:2: the variable esame is not set and stands for nothing"]);
+        assert_eq!(
+            notes,
+            [".env:2: the variable esame is not set, and defaults to an empty string"]
+        );
     }
 
     #[test]
@@ -180,8 +187,11 @@ mod tests {
         let refused = |text: &str, expected: &str| {
             assert_eq!(dotenv(text).err().as_deref(), Some(expected), "{text}");
         };
-        refused("A=\"1\n2\"\nB C=1\n", ".env:3: 'B C' is no name of a variable: write NAME=value");
-        refused("A=1\nB=\"1\n", ".env:2: the quotes of B do not end");
+        refused(
+            "A=\"1\n2\"\nB C=1\n",
+            ".env:3: 'B C' is not a valid variable name: write NAME=value",
+        );
+        refused("A=1\nB=\"1\n", ".env:2: unterminated quote in B");
         refused("A=${B:?no}", ".env:1: required variable B is missing a value: no");
     }
 
@@ -191,7 +201,7 @@ mod tests {
             ("\"a b\"", Some("its quotes")),
             ("'a'", Some("its quotes")),
             ("80 # the port", Some("the # and what follows it")),
-            ("80 ", Some("the blanks around it")),
+            ("80 ", Some("the whitespace around it")),
             ("", None),
             ("#fff", None),
             ("{\"it's\": \"a#b\"}", None),
@@ -208,6 +218,6 @@ mod tests {
             read.iter().map(|(n, v, at)| (n.as_str(), v.as_deref(), at.line())).collect();
         assert_eq!(read, [("A", Some("\"1\" # x"), 1), ("B", None, 3), ("C", Some(" $A"), 4)]);
         let error = lines(&file, "A B=1").unwrap_err().to_string();
-        assert_eq!(error, "web.env:1: 'A B' is no name of a variable: write NAME=value");
+        assert_eq!(error, "web.env:1: 'A B' is not a valid variable name: write NAME=value");
     }
 }

@@ -8,9 +8,6 @@ use crate::at::{At, Error, Note};
 use crate::node::{Map, Node, Value};
 use crate::units;
 
-/// Keys longer than this are no typing errors of ours.
-const KEY_MAX: usize = 32;
-
 /// What a part without any key has.
 static EMPTY: Map = Map::new();
 
@@ -34,7 +31,7 @@ impl<'n> Fields<'n> {
             Value::Null => &EMPTY,
             _ => {
                 let kind = node.kind();
-                return Err(node.at.error(format!("{what}: there must be keys, not {kind}")));
+                return Err(node.at.error(format!("{what}: expected a mapping, not {kind}")));
             }
         };
         Ok(Self { what, at: node.at.clone(), map, asked: Vec::new() })
@@ -57,7 +54,7 @@ impl<'n> Fields<'n> {
     }
 
     fn expect(&self, key: &str, node: &Node, wanted: &str) -> Error {
-        self.fault(key, node, format!("there must be {wanted}, not {}", node.kind()))
+        self.fault(key, node, format!("expected {wanted}, not {}", node.kind()))
     }
 
     pub(crate) fn text(&mut self, key: &'static str) -> Result<Option<&'n str>, Error> {
@@ -203,13 +200,13 @@ impl<'n> Fields<'n> {
         let Some((key, node)) = self.map.iter().find(|(key, _)| !known(key)) else {
             return Ok(());
         };
-        let near =
-            self.asked.iter().filter(|asked| key.len() <= KEY_MAX && distance(key, asked) <= 2);
-        let help = match near.min_by_key(|asked| distance(key, asked)) {
+        let is_of_deploy = self.asked.contains(&"deploy") && DEPLOY_KEYS.contains(&&**key);
+        let help = match shoal_api::suggest::nearest(key, &self.asked) {
+            _ if is_of_deploy => "move it under `deploy:`".to_owned(),
             Some(near) => format!("did you mean '{near}'?"),
-            None => "take it out, or let it begin with x- if it is for other programs".to_owned(),
+            None => "remove it, or prefix it with x- if it is for other programs".to_owned(),
         };
-        Err(node.at.error(format!("{}: '{key}' is no key that can stand here: {help}", self.what)))
+        Err(node.at.error(format!("{}: '{key}' is not a valid key here: {help}", self.what)))
     }
 }
 
@@ -219,21 +216,16 @@ pub(crate) fn ignored(what: &str, item: &Node, why: impl Display) -> Note {
     item.at.note(format!("{what}: {shown} is ignored: {why}"))
 }
 
-/// Letters to change, add or take away until one word is the other.
-fn distance(one: &str, other: &str) -> usize {
-    let other: Vec<char> = other.chars().collect();
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (at, c) in one.chars().enumerate() {
-        let mut corner = row[0];
-        row[0] = at + 1;
-        for (index, o) in other.iter().enumerate() {
-            let same = corner + usize::from(c != *o);
-            corner = row[index + 1];
-            row[index + 1] = same.min(row[index] + 1).min(corner + 1);
-        }
-    }
-    row[other.len()]
-}
+/// Keys that are often indented one level too little.
+const DEPLOY_KEYS: [&str; 7] = [
+    "mode",
+    "placement",
+    "replicas",
+    "resources",
+    "restart_policy",
+    "rollback_config",
+    "update_config",
+];
 
 #[cfg(test)]
 mod tests {
@@ -261,12 +253,12 @@ mod tests {
     fn what_is_expected_is_told_with_place_and_key() {
         check("image: a\nnetworks: [b]\nlabels: {c: 1}\nreplicas: 3\nx-mine: 1\n", "");
         check("image:\nnetworks:\nlabels:\n", "");
-        check("[a]\n", "f:1: service web: there must be keys, not a list");
-        check("image: [a]\n", "f:1: service web: image: there must be a text, not a list");
-        check("networks: a\n", "f:1: service web: networks: there must be a list, not a text");
-        check("\nnetworks:\n- {}\n", "f:3: service web: networks: there must be a text, not a map");
-        check("labels: {a: []}\n", "f:1: service web: labels.a: there must be a text, not a list");
-        check("replicas: x\n", "f:1: service web: replicas: 'x' is no number that can stand here");
+        check("[a]\n", "f:1: service web: expected a mapping, not a list");
+        check("image: [a]\n", "f:1: service web: image: expected a text, not a list");
+        check("networks: a\n", "f:1: service web: networks: expected a list, not a text");
+        check("\nnetworks:\n- {}\n", "f:3: service web: networks: expected a text, not a map");
+        check("labels: {a: []}\n", "f:1: service web: labels.a: expected a text, not a list");
+        check("replicas: x\n", "f:1: service web: replicas: 'x' is not a valid number here");
         check("mode: all\n", "f:1: service web: mode: 'all' is not one of global, replicated");
     }
 
@@ -274,14 +266,12 @@ mod tests {
     fn an_unknown_key_is_a_mistake_and_the_likely_one_is_told() {
         check(
             "image: a\nlabel: {}\n",
-            "f:2: service web: 'label' is no key that can stand here: did you mean 'labels'?",
+            "f:2: service web: 'label' is not a valid key here: did you mean 'labels'?",
         );
         check(
             "colour: red\n",
-            "f:1: service web: 'colour' is no key that can stand here: take it out, or let it begin \
-             with x- if it is for other programs",
+            "f:1: service web: 'colour' is not a valid key here: remove it, or prefix it with x- \
+             if it is for other programs",
         );
-        assert_eq!(distance("enviroment", "environment"), 1);
-        assert_eq!((distance("", "ab"), distance("ab", ""), distance("ab", "ab")), (2, 2, 0));
     }
 }

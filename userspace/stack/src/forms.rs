@@ -184,7 +184,7 @@ fn apply(form: &Form, node: &mut Node, what: &str, origin: &Origin<'_>) -> Resul
             let mut map = Map::new();
             for item in std::mem::take(items) {
                 let Some(name) = item.as_text() else {
-                    return Err(item.at.error(format!("{what}: there must be a name")));
+                    return Err(item.at.error(format!("{what}: a name is required")));
                 };
                 map.insert(name.to_owned(), Node::null(&item.at));
             }
@@ -197,7 +197,7 @@ fn apply(form: &Form, node: &mut Node, what: &str, origin: &Origin<'_>) -> Resul
             let words = units::command(text).map_err(|why| at.error(format!("{what}: {why}")))?;
             origin.budget.take(words.len() * NODE_BYTES, &at)?;
             if let Some(word) = words.iter().find(|word| OPERATORS.contains(&word.as_str())) {
-                let why = "no shell reads the command: write sh -c '...'";
+                let why = "the command is not run by a shell: write sh -c '...'";
                 origin.note(at.note(format!("{what}: '{word}' is passed as an argument: {why}")));
             }
             let words = words.into_iter().map(|word| Node::text(&at, word));
@@ -295,7 +295,7 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
             let required = fields.truth("required")?.unwrap_or(true);
             fields.read("format", |format| match format {
                 "raw" => Ok(()),
-                _ => Err(format!("'{format}' is no format: leave it out")),
+                _ => Err(format!("'{format}' is not a known format: remove it")),
             })?;
             fields.end()?;
             (path.ok_or_else(|| node.at.error(format!("{what}: 'path' is missing")))?, required)
@@ -310,7 +310,7 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
     let file: Arc<str> = Arc::from(path);
     if bytes.len() as u64 >= ENV_FILE_MAX {
         return Err(At::new(&file, 0)
-            .error("the file is larger than 1 MiB, and no process has so many variables"));
+            .error("the file is larger than 1 MiB, the limit for an environment file"));
     }
     origin.budget.take(bytes.len(), &node.at)?;
     let text = at::decode(&file, &bytes)?;

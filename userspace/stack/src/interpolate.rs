@@ -54,7 +54,7 @@ impl<'a> Variables<'a> {
     pub(crate) fn notes(&self) -> Vec<Note> {
         let unset = self.unset.borrow();
         let note = |(name, at): (&String, &At)| {
-            at.note(format!("the variable {name} is not set and stands for nothing"))
+            at.note(format!("the variable {name} is not set, and defaults to an empty string"))
         };
         unset.iter().map(note).collect()
     }
@@ -73,7 +73,7 @@ fn interpolate(
     depth: usize,
 ) -> Result<String, String> {
     if depth > DEPTH_MAX {
-        return Err(format!("variables are more than {DEPTH_MAX} deep in each other's defaults"));
+        return Err(format!("variable defaults are nested more than {DEPTH_MAX} deep"));
     }
     let mut out = String::new();
     let mut rest = text;
@@ -90,7 +90,9 @@ fn interpolate(
         } else {
             let (name, after) = rest.split_at(name_length(rest));
             if name.is_empty() {
-                return Err("a '$' begins no variable here: write '$$' for a dollar sign".into());
+                return Err(
+                    "a '$' does not begin a variable here: write '$$' for a dollar sign".into()
+                );
             }
             out.push_str(&value(name, get, unset));
             rest = after;
@@ -174,8 +176,8 @@ fn braced(
         _ => {}
     }
     Err(format!(
-        "'${{{text}}}' is no variable: use ${{NAME}}, ${{NAME:-default}} or ${{NAME:?message}}, and \
-         '$$' for a dollar sign"
+        "'${{{text}}}' is not a valid variable: use ${{NAME}}, ${{NAME:-default}} or \
+         ${{NAME:?message}}, and '$$' for a dollar sign"
     ))
 }
 
@@ -222,13 +224,13 @@ mod tests {
                 "required variable NONE is missing a value: set it in .env",
             ),
             ("${EMPTY:?}", "required variable EMPTY is missing a value"),
-            ("a$", "a '$' begins no variable here"),
-            ("$(date) $1", "a '$' begins no variable here"),
+            ("a$", "a '$' does not begin a variable here"),
+            ("$(date) $1", "a '$' does not begin a variable here"),
             ("${TAG", "'${' has no '}'"),
-            ("${}", "'${}' is no variable"),
-            ("${TAG:}", "'${TAG:}' is no variable"),
-            ("${TAG/a/b}", "'${TAG/a/b}' is no variable"),
-            ("${TÄG}", "'${TÄG}' is no variable"),
+            ("${}", "'${}' is not a valid variable"),
+            ("${TAG:}", "'${TAG:}' is not a valid variable"),
+            ("${TAG/a/b}", "'${TAG/a/b}' is not a valid variable"),
+            ("${TÄG}", "'${TÄG}' is not a valid variable"),
         ] {
             let error = filled(text).unwrap_err();
             assert!(error.starts_with(expected), "{text}: {error}");

@@ -51,6 +51,6 @@ pub use names::{IMAGE_LABEL, NAMESPACE_LABEL, check_name};
 pub use objects::{File, Network, Origin};
 pub use positions::Positions;
 pub use project::{Project, SERVICES_MAX, Text};
-pub use secret_versions::{DATA_LABEL, FILE_LABEL};
+pub use secret_versions::{DATA_LABEL, FILE_LABEL, is_version_of};
 pub use service::{Condition, Service};
 pub use stack::Stack;

@@ -86,7 +86,7 @@ pub(crate) fn network(
     }
     fields.read("driver", |driver| match driver {
         "" | "overlay" => Ok(()),
-        _ => Err(format!("'{driver}' is no network of a cluster: leave it out, or use overlay")),
+        _ => Err(format!("'{driver}' is not a cluster network driver: omit it, or use overlay")),
     })?;
     spec.options = fields.pairs("driver_opts")?;
     spec.internal = fields.truth("internal")?.unwrap_or_default();
@@ -127,7 +127,7 @@ fn addresses(
         false => (&mut spec.subnet, &mut spec.gateway),
     };
     if !to_subnet.is_empty() {
-        let why = "a network has one subnet of IPv4 and one of IPv6";
+        let why = "a network can have at most one IPv4 subnet and one IPv6 subnet";
         notes.push(pool.at.note(format!("{what}: the subnet {subnet:?} is ignored: {why}")));
         return Ok(());
     }
@@ -173,7 +173,7 @@ pub(crate) fn file(
     if origin == Origin::External {
         return Ok(File { spec, origin, at: node.at.clone() });
     }
-    fields.refuse(&[("driver", "secrets are kept by the managers themselves: leave it out")])?;
+    fields.refuse(&[("driver", "secrets are stored in the Raft store: omit it")])?;
     // Without a driver, Docker ignores them, too.
     fields.take("driver_opts");
     spec.labels = fields.pairs("labels")?;
@@ -192,7 +192,7 @@ pub(crate) fn file(
             .into_bytes(),
         (None, None, None) => {
             return Err(node.at.error(format!(
-                "{what}: there is no data: give a `file`, or `external: true` if it is there already"
+                "{what}: there is no data: give a `file`, or `external: true` if it already exists"
             )));
         }
         _ => {
@@ -224,6 +224,6 @@ pub(crate) fn volume(
     mount.driver_options = fields.pairs("driver_opts")?;
     mount.labels = fields.pairs("labels")?;
     mount.labels.insert(NAMESPACE_LABEL.to_owned(), stack.to_owned());
-    fields.ignore(&[("x-cluster-spec", "volumes belong to one node each")], notes);
+    fields.ignore(&[("x-cluster-spec", "volumes are node-local")], notes);
     fields.end()
 }

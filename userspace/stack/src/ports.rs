@@ -76,7 +76,7 @@ fn split_ip(text: &str) -> (&str, &str) {
 fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
     let port = |text: &str| {
         let port = text.parse().ok().filter(|&port: &u16| port != 0 && !text.starts_with('+'));
-        port.ok_or_else(|| format!("'{text}' is no port: use a number from 1 to 65535"))
+        port.ok_or_else(|| format!("'{text}' is not a valid port: use a number from 1 to 65535"))
     };
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last) = (port(first)?, port(last)?);
@@ -104,7 +104,7 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
     let protocol = fields.word("protocol", Protocol::WORDS)?.unwrap_or_default();
     // Docker takes any other word for the default.
     let mode = fields.word("mode", PublishMode::WORDS).unwrap_or_else(|error| {
-        notes.push(error.at.note(format!("{}: ingress applies", error.what)));
+        notes.push(error.at.note(format!("{}: defaulting to ingress", error.what)));
         None
     });
     let ip = fields.read("host_ip", |text| address::host_ip(text).map_err(|it| it.to_string()))?;
@@ -113,7 +113,7 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
     if note.as_ref() != notes.last() {
         notes.extend(note);
     }
-    fields.ignore(&[("app_protocol", "Shoal does not look into connections")], notes);
+    fields.ignore(&[("app_protocol", "Shoal does not inspect application protocols")], notes);
     // The endpoint holds it.
     fields.text("name")?;
     fields.end()?;
@@ -164,10 +164,10 @@ mod tests {
 
     #[test]
     fn a_wrong_port_is_told() {
-        check("8080:http", Err("'http' is no port: use a number from 1 to 65535"));
-        check("80:0", Err("'0' is no port"));
-        check("70000:80", Err("'70000' is no port"));
-        check("", Err("'' is no port"));
+        check("8080:http", Err("'http' is not a valid port: use a number from 1 to 65535"));
+        check("80:0", Err("'0' is not a valid port"));
+        check("70000:80", Err("'70000' is not a valid port"));
+        check("", Err("'' is not a valid port"));
         check("81-80", Err("the range 81-80 ends before it begins"));
         check("8000-8002:80-81", Err("'8000-8002:80-81' has ranges of different lengths"));
     }

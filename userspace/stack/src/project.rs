@@ -99,9 +99,9 @@ impl Project {
         };
         match services.len() {
             0 if named > 0 => {
-                whole("all services have profiles: name one of them with --profile".to_owned())
+                whole("all services have profiles: select one with --profile".to_owned())
             }
-            0 => whole("there are no services: describe them below `services:`".to_owned()),
+            0 => whole("there are no services: define them under `services:`".to_owned()),
             count if count > SERVICES_MAX => whole(too_many(count)),
             _ => Ok(Self { sections, notes }),
         }
@@ -138,7 +138,7 @@ impl Project {
 }
 
 fn too_many(services: usize) -> String {
-    format!("there are {services} services, and a stack can have {SERVICES_MAX}: make several")
+    format!("there are {services} services, and a stack can have at most {SERVICES_MAX}: split it")
 }
 
 fn is_wanted(service: &Node, profiles: &[String]) -> bool {
@@ -206,9 +206,10 @@ impl<'a> Loader<'a> {
         for section in SECTIONS {
             let Some(node) = fields.take(section) else { continue };
             let Value::Map(map) = &node.value else {
-                return Err(node
-                    .at
-                    .error(format!("{section}: there must be names, not {}", node.kind())));
+                return Err(node.at.error(format!(
+                    "{section}: expected a mapping of names, not {}",
+                    node.kind()
+                )));
             };
             if section == "services" && map.len() > SERVICES_MAX {
                 return Err(node.at.error(too_many(map.len())));
@@ -230,7 +231,7 @@ impl<'a> Loader<'a> {
         }
         // Nothing depends on it any more.
         fields.take("version");
-        fields.ignore(&[("name", "the command names the stack")], notes);
+        fields.ignore(&[("name", "the stack name is set on the command line")], notes);
         fields.refuse(&[("include", "it is not supported: give each file with -c instead")])?;
         fields.end()?;
         Ok(sections)
@@ -280,7 +281,7 @@ impl<'a> Loader<'a> {
         let what = format!("service {name}: extends");
         let here = (file.path.clone(), name.to_owned());
         if chain.contains(&here) || chain.len() >= EXTENDS_MAX {
-            return Err(parent.at.error(format!("{what}: it leads back here, or on without end")));
+            return Err(parent.at.error(format!("{what}: it is circular, or nested too deep")));
         }
         chain.push(here);
         let (service, path) = match parent.as_text() {

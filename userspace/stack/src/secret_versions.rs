@@ -19,6 +19,13 @@ const DIGITS: usize = 10;
 /// Bytes of a secret's name.
 const NAME_MAX: usize = 64;
 
+/// Whether a stored name is `name` with a suffix.
+#[must_use]
+pub fn is_version_of(stored: &str, name: &str) -> bool {
+    let suffix = stored.strip_prefix(name).and_then(|it| it.strip_prefix('.'));
+    suffix.is_some_and(|it| it.len() == DIGITS && it.bytes().all(|it| it.is_ascii_hexdigit()))
+}
+
 impl File {
     /// What the cluster is to keep as a new version.
     #[must_use]

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use shoal_api::{
     BRIDGE, EndpointSpec, FailureAction, FileReference, LogDriver, Mount, NetworkAttachmentConfig,
-    PortConfig, Predefined, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, validate,
+    PortConfig, Predefined, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, labels,
+    validate,
 };
 
 use crate::at::{At, Error, Note};
@@ -23,32 +24,32 @@ const DEFAULT_KEY: &str = "x-default-network";
 
 /// Keys that mean nothing for tasks on many nodes, and what does it instead.
 const IGNORED: &[(&str, &str)] = &[
-    ("attach", "`shoal service logs` shows what tasks print"),
+    ("attach", "use `shoal service logs` for task output"),
     ("blkio_config", "block I/O limits are not supported"),
     ("build", "image builds are not supported"),
-    ("cgroup", "tasks have cgroups of their own"),
-    ("cgroup_parent", "tasks have cgroups of their own"),
-    ("cgroupns_mode", "tasks have cgroups of their own"),
-    ("container_name", "tasks are called SERVICE.NUMBER, and found by the service's name"),
-    ("credential_spec", "it means something on Windows only"),
+    ("cgroup", "each task has a dedicated cgroup"),
+    ("cgroup_parent", "each task has a dedicated cgroup"),
+    ("cgroupns_mode", "each task has a dedicated cgroup"),
+    ("container_name", "tasks are named SERVICE.NUMBER and discovered by service name"),
+    ("credential_spec", "it applies only to Windows"),
     ("develop", "it is for `docker compose`"),
     ("domainname", "use hostname"),
     ("expose", "all ports are open within a network"),
     ("external_links", "use an external network"),
-    ("isolation", "it means something on Windows only"),
-    ("ipc", "tasks have an IPC namespace of their own"),
+    ("isolation", "it applies only to Windows"),
+    ("ipc", "each task has a private IPC namespace"),
     ("links", "use DNS service discovery"),
-    ("mac_address", "the cluster chooses addresses"),
+    ("mac_address", "addresses are allocated automatically"),
     ("network_mode", "use networks"),
-    ("pid", "tasks have a PID namespace of their own"),
+    ("pid", "each task has a private PID namespace"),
     ("platform", "tasks are placed by their image's platforms"),
     ("privileged", "privileged mode is not supported: use cap_add"),
-    ("pull_policy", "nodes ask the registry at each start: see --image-pull of the daemon"),
+    ("pull_policy", "nodes query the registry at each start: see --image-pull of the daemon"),
     ("runtime", "each node has one runtime"),
     ("shm_size", "use a volume of type tmpfs at /dev/shm"),
-    ("storage_opt", "a task's layer has no limit of its own"),
-    ("userns_mode", "tasks have the user namespace of their node"),
-    ("uts", "tasks have a host name of their own"),
+    ("storage_opt", "writable layer quotas are not supported"),
+    ("userns_mode", "tasks use the host's user namespace"),
+    ("uts", "each task has a private UTS namespace"),
     ("annotations", "use labels"),
 ];
 
@@ -64,8 +65,8 @@ const REFUSED: &[(&str, &str)] = &[
     ("memswap_limit", "set deploy.resources.limits.memory instead"),
     ("pids_limit", "set deploy.resources.limits.pids instead"),
     ("scale", "set deploy.replicas instead"),
-    ("volume_driver", "name the volume under `volumes` and give it the driver there"),
-    ("volumes_from", "name the volume in both services"),
+    ("volume_driver", "define the volume and its driver under `volumes`"),
+    ("volumes_from", "mount the same named volume in both services"),
 ];
 
 /// A service. Its spec names networks, secrets and configs: the ids are the cluster's to say.
@@ -123,13 +124,13 @@ pub(crate) fn read(
 ) -> Result<Service, Error> {
     let what = format!("service {key}");
     let mut fields = Fields::of(node, &what)?;
-    let Some(image) = fields.text("image")?.filter(|image| !image.is_empty()) else {
-        let help = match fields.take("build") {
-            Some(_) => "nodes build no images: push it to a registry, and name it here by `image`",
-            None => "name one by `image`",
-        };
-        return Err(node.at.error(format!("{what}: there is no image: {help}")));
-    };
+    let no_image = |help| node.at.error(format!("{what}: there is no image: {help}"));
+    let image = fields.text("image")?.unwrap_or_default();
+    if image.is_empty() && fields.take("build").is_some() {
+        return Err(no_image(
+            "image builds are not supported: push the image to a registry, and set `image`",
+        ));
+    }
     fields.refuse(REFUSED)?;
     let mut container = container::read(&mut fields, image, notes)?;
     container.devices.extend(devices::gpus(&mut fields)?);
@@ -151,7 +152,7 @@ pub(crate) fn read(
             on_all_addresses.insert(port);
         }
         if is_discarded(&task, port) {
-            let why = "on the network host, the task listens on its node's own ports";
+            let why = "on the host network, the task listens on its node's own ports";
             notes
                 .push(node.at.note(format!("{what}: port {} is ignored: {why}", port.target_port)));
         } else {
@@ -163,6 +164,9 @@ pub(crate) fn read(
     let restart = fields.take("restart").map(|node| (what.as_str(), node));
     let mut spec = ServiceSpec { name: scoped(scope.stack, key), ..ServiceSpec::default() };
     deploy::read(fields.part("deploy")?, restart, &mut spec, &mut task, &mut endpoint)?;
+    if image.is_empty() && !spec.labels.contains_key(labels::BACKENDS) {
+        return Err(no_image("set `image`"));
+    }
     spec.labels.insert(NAMESPACE_LABEL.to_owned(), scope.stack.to_owned());
     spec.labels.insert(IMAGE_LABEL.to_owned(), image.to_owned());
     spec.endpoint = (endpoint != EndpointSpec::default()).then_some(endpoint);
@@ -173,11 +177,20 @@ pub(crate) fn read(
     fields.ignore(IGNORED, notes);
     fields.end()?;
     spec.join_ports();
-    validate::service_spec(&spec).map_err(|why| node.at.error(format!("{what}: {why}")))?;
+    check(&spec).map_err(|why| node.at.error(format!("{what}: {why}")))?;
     for warning in validate::service_warnings(&spec) {
         notes.push(positions::nearest(node, warning.keys).note(format!("{what}: {warning}")));
     }
     Ok(Service { spec, on_all_addresses, after, completes: false, at: node.at.clone() })
+}
+
+/// A service without an image is valid only with the backends of its label.
+fn check(spec: &ServiceSpec) -> Result<(), validate::Invalid> {
+    let mut spec = spec.clone();
+    if spec.image().is_empty() {
+        labels::apply(&mut spec, None)?;
+    }
+    validate::service_spec(&spec)
 }
 
 /// Docker discards the host-mode ports of a task on the network `host`. One that reserves the
@@ -275,9 +288,7 @@ fn files(
         let mut file = Fields::of(node, key)?;
         let source = file.text("source")?.unwrap_or_default();
         let Some(name) = names.get(source) else {
-            let why = format!(
-                "there is none called '{source}': add it to `{key}` at the end of the file"
-            );
+            let why = format!("'{source}' is undefined: add it to the top-level `{key}`");
             return Err(fields.fault(key, node, why));
         };
         budget.take(2 * name.len(), &node.at)?;
@@ -328,7 +339,7 @@ fn attachments(
         if !is_nodes_own && !aliases.iter().any(|alias| alias == key) {
             aliases.push(key.to_owned());
         }
-        let chosen = "the cluster chooses addresses and names of interfaces";
+        let chosen = "addresses and interface names are assigned automatically";
         let ignored = [
             "gw_priority",
             "interface_name",

@@ -112,8 +112,8 @@ impl Project {
                     described.or_else(|| (key == service::DEFAULT).then_some(&none))
                 else {
                     return Err(at.error(format!(
-                        "service {service}: networks: there is no network '{key}': add it to \
-                         `networks` at the end of the file"
+                        "service {service}: networks: undefined network '{key}': add it to the \
+                         top-level `networks`"
                     )));
                 };
                 networks.insert(key.to_owned(), objects::network(stack, key, described, notes)?);
@@ -131,7 +131,7 @@ impl Project {
             let (known, unknown): (Vec<_>, Vec<_>) =
                 dependencies(node).partition(|(other, _)| services.contains_key(*other));
             for (other, node) in unknown {
-                let why = "there is no such service, or its profile is off";
+                let why = "there is no such service, or its profile is not enabled";
                 notes.push(node.at.note(format!("service {key}: depends_on: {other}: {why}")));
             }
             waiting.insert(key, known.into_iter().map(|(other, _)| other).collect());
@@ -143,7 +143,7 @@ impl Project {
             if ready.is_empty() {
                 let (key, other) = in_circle(&waiting).expect("all wait for each other");
                 let at = positions::nearest(&services[key], &["depends_on", other]);
-                let why = "the services depend on each other in a circle";
+                let why = "the services have a circular dependency";
                 notes
                     .push(at.note(format!("service {key}: depends_on: {other} is ignored: {why}")));
                 waiting.entry(key).or_default().remove(other);

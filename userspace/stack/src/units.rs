@@ -19,7 +19,7 @@ pub(crate) fn number<T: FromStr>(text: &str) -> Result<T, String> {
         }
         None => plain.strip_suffix(".0").unwrap_or(&plain).to_owned(),
     };
-    plain.parse().map_err(|_| format!("'{text}' is no number that can stand here"))
+    plain.parse().map_err(|_| format!("'{text}' is not a valid number here"))
 }
 
 /// `0.5`, `2`, `1/4` CPUs, in billionths.
@@ -27,7 +27,9 @@ pub(crate) fn number<T: FromStr>(text: &str) -> Result<T, String> {
 /// # Errors
 /// Not such a number, in Docker's words.
 pub fn cpus(text: &str) -> Result<u64, String> {
-    let error = || format!("failed to parse {text} as a rational number");
+    let error = || {
+        format!("failed to parse {text} as a rational number: use a number of CPUs, such as 0.5")
+    };
     if let Some((over, under)) = text.split_once('/') {
         let (over, under): (u64, u64) =
             (over.parse().map_err(|_| error())?, under.parse().map_err(|_| error())?);
@@ -81,7 +83,7 @@ pub fn mode(text: &str) -> Result<u32, String> {
     let octal = u32::from_str_radix(digits, 8).ok().filter(|mode| is_octal || is_usual(mode));
     let mode = octal.or_else(|| digits.parse().ok().filter(|_| !is_octal));
     let mode = mode.filter(|mode| *mode <= 0o7777 && !digits.starts_with('+'));
-    mode.ok_or_else(|| format!("'{text}' is no mode: use octal digits such as 0440"))
+    mode.ok_or_else(|| format!("'{text}' is not a file mode: use octal digits such as 0440"))
 }
 
 /// A command of a flag, as a shell would split it: quotes and backslashes, nothing else.
@@ -129,7 +131,7 @@ fn split(text: &str, has_comments: bool, escaped: fn(char) -> char) -> Result<Ve
         }
     }
     if quote.is_some() {
-        return Err("the quotes of the command do not end".to_owned());
+        return Err("unterminated quote in the command".to_owned());
     }
     words.extend(word);
     Ok(words)
@@ -171,7 +173,13 @@ mod tests {
         check("2.", 2_000_000_000);
         check("0", 0);
         for bad in ["", ".", "-1", "x", "1/0", "1e3", "99999999999999"] {
-            assert_eq!(cpus(bad), Err(format!("failed to parse {bad} as a rational number")));
+            assert_eq!(
+                cpus(bad),
+                Err(format!(
+                    "failed to parse {bad} as a rational number: use a \
+                 number of CPUs, such as 0.5"
+                ))
+            );
         }
         assert_eq!(cpus("0.0000000001"), Err("value is too precise".to_owned()));
         assert_eq!(cpus("1/3"), Err("value is too precise".to_owned()));

@@ -27,7 +27,7 @@ pub(crate) fn long(node: &Node, text: &str, unknown: impl Fn(&str)) -> Result<No
         _ => return Err(format!("'{text}' has too many colons: use SOURCE:TARGET:OPTIONS")),
     };
     if target.is_empty() || (source.is_empty() && parts.len() > 1) {
-        return Err(format!("'{text}' has nothing before or after a colon"));
+        return Err(format!("'{text}' has an empty colon-separated field"));
     }
     let is_bind = source.starts_with(['/', '.', '~']);
     let (mut read_only, mut no_copy, mut propagation) = ("", "", "");
@@ -141,8 +141,8 @@ pub(crate) fn mount(
     if kind == MountType::Volume && !source.is_empty() {
         let Some(volume) = volumes.get(source) else {
             return Err(node.at.error(format!(
-                "{what}: there is no volume '{source}': add it to `volumes` at the end of the file, \
-                 or begin the path of a directory with ./ or /"
+                "{what}: undefined volume '{source}': add it to the top-level `volumes`, or begin \
+                 the path of a directory with ./ or /"
             )));
         };
         objects::volume(stack, source, volume, &mut mount, notes)?;
@@ -168,7 +168,7 @@ pub(crate) fn tmpfs(text: &str) -> Result<Mount, String> {
             None if option == "ro" => mount.read_only = true,
             // What every tmpfs of a task has.
             None if matches!(option, "rw" | "nosuid" | "nodev" | "noexec") => {}
-            _ => return Err(format!("'{option}' is no option of a tmpfs: use size and mode")),
+            _ => return Err(format!("'{option}' is not a tmpfs option: use size and mode")),
         }
     }
     Ok(mount)

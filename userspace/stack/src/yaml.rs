@@ -32,8 +32,8 @@ pub(crate) fn read(file: &Arc<str>, bytes: &[u8], budget: &Budget) -> Result<Nod
     let whole = At::new(file, 0);
     if bytes.len() > MEBIBYTES_MAX << 20 {
         return Err(whole.error(format!(
-            "the file is larger than {MEBIBYTES_MAX} MiB: is it a Compose file? Data belongs into \
-             files that `secrets` and `configs` name"
+            "the file is larger than {MEBIBYTES_MAX} MiB: is it a Compose file? Put data in files \
+             referenced by `secrets` and `configs`"
         )));
     }
     let text = at::decode(file, bytes)?;
@@ -47,7 +47,7 @@ pub(crate) fn read(file: &Arc<str>, bytes: &[u8], budget: &Budget) -> Result<Nod
         }
         root => root,
     };
-    root?.ok_or_else(|| whole.error("the file is empty: describe services below `services:`"))
+    root?.ok_or_else(|| whole.error("the file is empty: define services under `services:`"))
 }
 
 struct Reader<'t> {
@@ -92,8 +92,8 @@ impl<'t> Reader<'t> {
                     }
                     if root.is_some() {
                         return Err(node.at.error(
-                            "a second document begins after `---`: put it into a file of its own \
-                             and give both, each with -c",
+                            "multiple YAML documents (`---`) are not supported: split the file, \
+                             and pass each with -c",
                         ));
                     }
                     root = Some(node);
@@ -103,14 +103,14 @@ impl<'t> Reader<'t> {
     }
 
     fn node(&mut self, event: Event<'t>, at: At, depth: usize) -> Result<Node, Error> {
-        let too_deep = || at.error(format!("parts are more than {DEPTH_MAX} deep in each other"));
+        let too_deep = || at.error(format!("values are nested more than {DEPTH_MAX} deep"));
         if depth >= DEPTH_MAX {
             return Err(too_deep());
         }
         let (anchor, value) = match event {
             Event::Alias(anchor) => {
                 let Some(anchored) = self.anchors.get(&anchor) else {
-                    return Err(at.error("an alias stands inside of what it stands for"));
+                    return Err(at.error("an alias refers to itself"));
                 };
                 if depth + anchored.height > DEPTH_MAX {
                     return Err(too_deep());
@@ -135,7 +135,7 @@ impl<'t> Reader<'t> {
                 known(tag.as_deref(), &["map"], &at)?;
                 (anchor, Value::Map(self.map(depth)?))
             }
-            _ => return Err(at.error("the file ends within a part")),
+            _ => return Err(at.error("unexpected end of file")),
         };
         let node = Node { at, value };
         // What is in lists and maps was counted when it was read.
@@ -161,7 +161,7 @@ impl<'t> Reader<'t> {
                 }
                 _ => {
                     return Err(at.error(
-                        "a key must be a word: put a text that begins with {, [ or * in quotes",
+                        "a key must be a scalar: quote a string that begins with {, [ or *",
                     ));
                 }
             };
@@ -181,7 +181,7 @@ impl<'t> Reader<'t> {
                 }
                 Entry::Occupied(entry) => {
                     return Err(at.error(format!(
-                        "'{}' is here and on line {}, too: keep one of them",
+                        "duplicate key '{}', also on line {}: keep one of them",
                         entry.key(),
                         entry.get().at.line()
                     )));
@@ -206,7 +206,7 @@ fn merge(map: &mut Map, node: Node) -> Result<(), Error> {
         Value::List(nodes) if nodes.iter().all(|node| matches!(node.value, Value::Map(_))) => {
             nodes.into_iter().try_for_each(|node| merge(map, node))
         }
-        _ => Err(node.at.error("`<<` takes the alias of a map, or a list of such")),
+        _ => Err(node.at.error("`<<` requires an alias of a mapping, or a list of such aliases")),
     }
 }
 
@@ -231,7 +231,7 @@ fn scalar(
 fn known(tag: Option<&Tag>, suffixes: &[&str], at: &At) -> Result<(), Error> {
     match tag {
         Some(tag) if !tag.is_yaml_core_schema() || !suffixes.contains(&tag.suffix.as_str()) => {
-            Err(at.error(format!("the tag '{tag}' is not supported: leave it out")))
+            Err(at.error(format!("the tag '{tag}' is not supported: omit it")))
         }
         _ => Ok(()),
     }
@@ -243,17 +243,17 @@ fn fault(file: &Arc<str>, text: &str, error: &ScanError) -> Error {
     // The parser notices it at the next line, too.
     let near = text.lines().skip(line.saturating_sub(2)).take(2);
     let help = if near.into_iter().any(|line| line.contains('\u{a0}')) {
-        "a blank near this line is a no-break space, as copied from a web page: type it anew"
+        "a space near this line is a no-break space, as copied from a web page: retype it"
     } else if info.contains("tab") {
-        "indent with spaces, for YAML allows no tabs there"
+        "indent with spaces: YAML does not allow tabs"
     } else if info.contains("anchor") || info.contains("alias") {
         "define it before with &NAME, or put the text in quotes"
     } else if info.contains("mapping values are not allowed") {
-        "the line is indented too far, or its text holds ': ' and needs quotes"
+        "the line is indented too far, or its value contains ': ' and needs quotes"
     } else {
-        "look at the indentation and the quotes of this line and of the one before"
+        "check the indentation and quoting of this line and the previous one"
     };
-    At::new(file, line).error(format!("this is no YAML ({info}): {help}"))
+    At::new(file, line).error(format!("invalid YAML ({info}): {help}"))
 }
 
 #[cfg(test)]
@@ -295,9 +295,9 @@ mod tests {
             &crate::print::yaml(&parsed("é: {é: 'x \" z '}").unwrap()),
         );
         check("a:\n  b: 'x''\nz'\n", &crate::print::yaml(&parsed("a: {b: \"x' z\"}").unwrap()));
-        refused("a:\n  b: [\n  ]\n  b: 1\n", "f.yml:4: 'b' is here and on line 2");
+        refused("a:\n  b: [\n  ]\n  b: 1\n", "f.yml:4: duplicate key 'b', also on line 2");
         // A bracket that does not end is told where it is first missed.
-        refused("a:\n  b: [x,\n  c: 1\nd: 1\n", "f.yml:3: this is no YAML (");
+        refused("a:\n  b: [x,\n  c: 1\nd: 1\n", "f.yml:3: invalid YAML (");
     }
 
     #[test]
@@ -315,22 +315,25 @@ mod tests {
             "w:\n  b: 2\n  c: 2\nx:\n  a: 1\n  b: 1\nz:\n  a: 3\n  b: 1\n  c: 2\n",
         );
         refused("a: &a [*a]\n", "f.yml:1: ");
-        refused("a: &a 5\nb:\n  <<: *a\n", "f.yml:3: `<<` takes the alias of a map");
+        refused("a: &a 5\nb:\n  <<: *a\n", "f.yml:3: `<<` requires an alias of a mapping");
     }
 
     #[test]
     fn what_is_no_yaml_is_told_with_its_line_and_what_helps() {
-        refused("a:\n\tb: 1\n", "f.yml:2: this is no YAML (");
+        refused("a:\n\tb: 1\n", "f.yml:2: invalid YAML (");
         let tabs = parsed("a:\n\tb: 1\n").unwrap_err();
-        assert!(tabs.ends_with("indent with spaces, for YAML allows no tabs there"), "{tabs}");
-        refused("a: 1\nb: 2\na: 3\n", "f.yml:3: 'a' is here and on line 1, too: keep one of them");
-        refused("a: {{.Node.Hostname}}\n", "f.yml:1: a key must be a word");
+        assert!(tabs.ends_with("indent with spaces: YAML does not allow tabs"), "{tabs}");
+        refused(
+            "a: 1\nb: 2\na: 3\n",
+            "f.yml:3: duplicate key 'a', also on line 1: keep one of them",
+        );
+        refused("a: {{.Node.Hostname}}\n", "f.yml:1: a key must be a scalar");
         let copied = parsed("a:\n\u{a0}\u{a0}b: 1\nc:\u{a0}2\nd: 1\n").unwrap_err();
         assert!(copied.contains("is a no-break space"), "{copied}");
-        refused("a: b: c\n", "f.yml:1: this is no YAML (");
-        refused("a: *b\n", "f.yml:1: this is no YAML (");
+        refused("a: b: c\n", "f.yml:1: invalid YAML (");
+        refused("a: *b\n", "f.yml:1: invalid YAML (");
         refused("a: !reset null\n", "f.yml:1: the tag '!reset' is not supported");
-        refused("a: 1\n---\nb: 2\n", "f.yml:3: a second document begins");
+        refused("a: 1\n---\nb: 2\n", "f.yml:3: multiple YAML documents");
         refused("", "f.yml: the file is empty");
         refused("# nothing\n", "f.yml: the file is empty");
         refused(b"a: 1\nb: \xff\n", "f.yml:2: the text is not UTF-8");
@@ -348,7 +351,7 @@ mod tests {
             laughs += &format!("a{n}: &a{n} [{}]\n", before.trim_end_matches(", "));
         }
         refused(&laughs, "f.yml:");
-        assert!(parsed(&laughs).unwrap_err().contains("more than 64 MiB"));
+        assert!(parsed(&laughs).unwrap_err().contains("exceeds 64 MiB"));
         // Each anchor deepens the one before.
         let mut tower = "a0: &a0 [x]\n".to_owned();
         for n in 1..100 {

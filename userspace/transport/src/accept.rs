@@ -68,12 +68,10 @@ struct Shown {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stale {
     /// Its time is over; all else about it is good.
-    #[error("the certificate of this connection has expired: connect anew")]
+    #[error("the certificate of this connection has expired: reconnect")]
     Expired,
     /// The cluster has rolled over to another root.
-    #[error(
-        "the certificate of this connection is of a root that is trusted no more: connect anew"
-    )]
+    #[error("the root CA of this connection's certificate is no longer trusted: reconnect")]
     Untrusted,
 }
 
@@ -145,7 +143,8 @@ impl futures::Stream for Accepting {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         while let Some((addr, tls)) = ready!(self.handshakes.poll_next_unpin(cx)) {
-            let tls = tls.inspect_err(|error| tracing::debug!(%addr, %error, "no handshake"));
+            let tls =
+                tls.inspect_err(|error| tracing::debug!(%addr, %error, "TLS handshake failed"));
             if let Some(incoming) = tls.ok().and_then(|tls| welcome(tls, addr, &mut self)) {
                 return Poll::Ready(Some(Ok(incoming)));
             }

@@ -229,5 +229,5 @@ pub(crate) fn roots(pem: &str) -> Result<Roots, CredentialsError> {
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
     let ders: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let ders = ders.map_err(|error| error.to_string())?;
-    if ders.is_empty() { Err("it holds no certificate".into()) } else { Ok(ders) }
+    if ders.is_empty() { Err("it contains no certificate".into()) } else { Ok(ders) }
 }

@@ -173,7 +173,7 @@ impl Dialer {
         endpoint.connect_with_connector(self.connector()).await.map_err(|error| {
             match crate::dial_error(&error) {
                 Some(found) => found.clone(),
-                None => DialError::NotShoal { addr, reason: "it does not speak HTTP/2".into() },
+                None => DialError::NotShoal { addr, reason: "it does not support HTTP/2".into() },
             }
         })
     }
@@ -217,7 +217,7 @@ impl Dialer {
         match timeout(LOOKUP_TIMEOUT, lookup_host((self.host.as_str(), self.port))).await {
             Ok(Ok(found)) => Ok(found.collect()),
             Ok(Err(error)) => Err(self.no_address(&error.to_string())),
-            Err(_) => Err(self.no_address("no name server answers")),
+            Err(_) => Err(self.no_address("no DNS server responds")),
         }
     }
 
@@ -229,7 +229,7 @@ impl Dialer {
         let addr = || self.addr.clone();
         let tcp = timeout(self.dial.connect_timeout, TcpStream::connect(to))
             .await
-            .map_err(|_| DialError::Unreachable { addr: addr(), reason: "no answer".into() })?
+            .map_err(|_| DialError::Unreachable { addr: addr(), reason: "no response".into() })?
             .and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp))
             .map_err(|error| DialError::Unreachable { addr: addr(), reason: error.to_string() })?;
         timeout(self.dial.handshake_timeout, self.shake_hands(tcp))
@@ -254,7 +254,7 @@ impl Dialer {
             return Ok(Stream::new(tls));
         }
         if tls.get_ref().1.alpn_protocol() != Some(ALPN) {
-            let reason = "it does not speak HTTP/2".into();
+            let reason = "it does not support HTTP/2".into();
             return Err(DialError::NotShoal { addr: self.addr.clone(), reason });
         }
         Stream::opened(tls).await.map_err(failed)

@@ -33,7 +33,7 @@ pub enum DialError {
         reason: String,
     },
     /// Somebody listens and does not say who it is.
-    #[error("{addr} does not answer")]
+    #[error("{addr} does not respond")]
     Silent {
         /// As given.
         addr: String,
@@ -93,13 +93,13 @@ pub enum Refusal {
     #[error("it is expired or not yet valid there; check the clocks of both machines")]
     Clock,
     /// It trusts none of the roots above it.
-    #[error("it is of another cluster, or of a root that is no longer trusted")]
+    #[error("it belongs to another cluster, or its root CA is no longer trusted")]
     Root,
     /// Same root, another cluster.
-    #[error("it is of another cluster")]
+    #[error("it belongs to another cluster")]
     Cluster,
     /// Anything else.
-    #[error("it is not usable for this")]
+    #[error("it is not valid for this purpose")]
     Other,
 }
 
@@ -143,12 +143,11 @@ impl DialError {
                 | rustls::Error::InappropriateHandshakeMessage { .. }
                 | rustls::Error::PeerIncompatible(_)
                 | rustls::Error::PeerMisbehaved(_),
-            ) => Self::NotShoal { addr, reason: "it does not speak TLS 1.3".into() },
+            ) => Self::NotShoal { addr, reason: "it does not support TLS 1.3".into() },
             Some(other) => Self::NotShoal { addr, reason: other.to_string() },
-            None if HUNG_UP.contains(&error.kind()) => Self::Unreachable {
-                addr,
-                reason: "it hangs up at once, as a port that is not a Shoal manager does".into(),
-            },
+            None if HUNG_UP.contains(&error.kind()) => {
+                Self::Unreachable { addr, reason: "it closed the connection immediately".into() }
+            }
             None => Self::Unreachable { addr, reason: error.to_string() },
         }
     }
@@ -165,7 +164,7 @@ impl DialError {
             }
             CertificateError::UnknownIssuer => Self::Foreign {
                 addr,
-                reason: "no root that this node trusts has signed its certificate".into(),
+                reason: "its certificate is not signed by a trusted root CA".into(),
             },
             CertificateError::NotValidForNameContext { .. } => Self::NotManager { addr },
             CertificateError::Other(other) => {

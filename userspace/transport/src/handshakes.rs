@@ -57,7 +57,7 @@ pub enum HandshakeError {
     #[error("the handshake timed out")]
     Timeout,
     /// It was the oldest when room was short.
-    #[error("the handshake was dropped to make room for others")]
+    #[error("the handshake was dropped: too many pending handshakes")]
     Displaced,
 }
 
@@ -102,7 +102,7 @@ impl Handshakes {
                 None => match ready!(self.listener.poll_accept(cx)) {
                     Ok(next) => next,
                     Err(error) => {
-                        tracing::warn!(%error, "cannot take a connection");
+                        tracing::warn!(%error, "failed to accept a connection");
                         self.pause = Some(Box::pin(sleep(ACCEPT_RETRY_INTERVAL)));
                         continue;
                     }
@@ -114,7 +114,7 @@ impl Handshakes {
                     self.running.spawn(async move { (addr, handshake.await) });
                 }
                 Err(Full::Source) => {
-                    tracing::debug!(%addr, "too many connections without a handshake");
+                    tracing::debug!(%addr, "too many pending handshakes");
                 }
                 Err(Full::Total(wait)) => {
                     self.next = Some((tcp, addr));

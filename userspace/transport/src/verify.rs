@@ -28,7 +28,7 @@ pub enum CredentialsError {
         reason: String,
     },
     /// The certificate is another key's.
-    #[error("the private key does not belong to the certificate")]
+    #[error("the private key does not match the certificate")]
     Key,
     /// The roots hold no certificate, or one that cannot be read.
     #[error("the root certificates cannot be read: {reason}")]
@@ -37,7 +37,7 @@ pub enum CredentialsError {
         reason: String,
     },
     /// A replacement must be for the same node of the same cluster.
-    #[error("the certificate is of node {found}, not of {expected}")]
+    #[error("the certificate belongs to node {found}, not to {expected}")]
     OtherNode {
         /// `node/cluster` so far.
         expected: String,
@@ -54,7 +54,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 
 /// The certificate is of another cluster under the same root.
 #[derive(Debug, thiserror::Error)]
-#[error("the certificate is of cluster {found}, not of {expected}")]
+#[error("the certificate belongs to cluster {found}, not to {expected}")]
 pub(crate) struct Foreign {
     expected: String,
     found: String,
@@ -62,7 +62,7 @@ pub(crate) struct Foreign {
 
 /// No root has the digest that the token names.
 #[derive(Debug, thiserror::Error)]
-#[error("no certificate has the digest of the token")]
+#[error("no certificate matches the join token's CA digest")]
 pub(crate) struct NotPinned;
 
 /// Cryptography is ring's.
@@ -212,7 +212,7 @@ fn schemes() -> Vec<SignatureScheme> {
 
 fn tls12() -> Result<HandshakeSignatureValid, Error> {
     // Not reached: no configuration here offers it.
-    Err(Error::General("TLS 1.2 is not spoken".into()))
+    Err(Error::General("TLS 1.2 is not supported".into()))
 }
 
 fn tls13(

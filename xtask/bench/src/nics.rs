@@ -56,7 +56,12 @@ impl Nics {
     }
 
     /// Adds hosts. Routers need `foreign` sources; they pass the same check, at the same cost.
-    pub fn add_hosts(&mut self, lab: &Lab, hosts: [&'static str; 2], foreign: &[Ipv4Addr]) {
+    pub fn add_hosts<const N: usize>(
+        &mut self,
+        lab: &Lab,
+        hosts: [&'static str; N],
+        foreign: &[Ipv4Addr],
+    ) {
         for host in hosts {
             self.add_interface(lab.netns(host), "eth0");
             self.hosts.push((host, foreign.to_vec()));

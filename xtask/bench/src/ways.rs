@@ -3,7 +3,7 @@
 //! Hosts 3 and 4 run no daemon and carry four ways to a plain task; of the others, each two run
 //! Shoal in another way and nothing else. So no way pays for another's programs, and all have the
 //! same topology: client, ingress host, backend host, task, and back through the ingress host, but
-//! for the straight answers.
+//! for the straight answers. Host 13 runs Shoal alone, with the plain task as its external backend.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,7 +23,8 @@ use crate::redirect::Redirect;
 use crate::server::{HOLDER, START_TIMEOUT, Server, wait_until_listens};
 
 /// Hosts that it takes for all ways.
-pub const HOSTS: usize = 12;
+pub const HOSTS: usize = 13;
+const BALANCER: &str = "n13";
 
 /// Two hosts that run Shoal.
 struct Cluster {
@@ -69,6 +70,8 @@ pub enum Way {
     Xdp,
     /// The same where answers leave straight to the client.
     Dsr,
+    /// The plain task as an external backend of a Shoal service.
+    External,
     /// Destination NAT and masquerade at the ingress host.
     Nftables,
     /// A proxy in TCP mode at the ingress host.
@@ -79,7 +82,7 @@ pub enum Way {
 
 impl Way {
     /// Every way; the first is what the others are compared with.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Direct,
         Self::Shoal,
         Self::Tunnel,
@@ -87,6 +90,7 @@ impl Way {
         Self::Ipv4InIpv6,
         Self::Xdp,
         Self::Dsr,
+        Self::External,
         Self::Nftables,
         Self::Haproxy,
         Self::Redirect,
@@ -102,6 +106,7 @@ impl Way {
             Self::Ipv4InIpv6 => "shoal, ipv4 in ipv6",
             Self::Xdp => "shoal, xdp",
             Self::Dsr => "shoal, dsr",
+            Self::External => "shoal, external",
             Self::Nftables => "nftables",
             Self::Haproxy => "haproxy",
             Self::Redirect => "redirect",
@@ -136,6 +141,9 @@ impl<'a> Ways<'a> {
     pub fn build(lab: &'a mut Lab, wanted: &[Way], loaded: &[Way]) -> Result<Self> {
         let is_among = |ways: &[Way], it: &Cluster| ways.iter().any(|way| it.carries(*way));
         let clusters = || CLUSTERS.iter().filter(|cluster| is_among(wanted, cluster));
+        if wanted.contains(&Way::External) {
+            lab.form_among(&[BALANCER.to_owned()], 1)?;
+        }
         for cluster in clusters() {
             for (variable, value) in cluster.settings {
                 lab.set(variable, value);
@@ -156,6 +164,9 @@ impl<'a> Ways<'a> {
             redirect: Redirect::new(lab, ["n3", "n4"])?,
         };
         ways.plain()?;
+        if wanted.contains(&Way::External) {
+            ways.external()?;
+        }
         for cluster in clusters() {
             let hosts = cluster.hosts;
             match cluster.way {
@@ -201,6 +212,19 @@ impl<'a> Ways<'a> {
         }
         wait_until_listens(lab, self.target(Way::Direct)?.web)?;
         wait_until_listens(lab, self.near())
+    }
+
+    /// Publishes the plain task's ports on the balancer.
+    fn external(&mut self) -> Result<()> {
+        let (lab, Ports { web, bulk, exchange }) = (self.lab, Ports::SHOAL);
+        self.nics.add_hosts(lab, [BALANCER], &[]);
+        lab.sh(BALANCER, &format!("ip route add {TASK_ADDR} via {}", lab.addr("n4")))?;
+        // Checks would disturb the other ways to that task.
+        let create = format!(
+            "service create --name external -p {web}:{WEB} -p {bulk}:{BULK} \
+             -p {exchange}:{EXCHANGE} --backend {TASK_ADDR} --ready tcp --ready-interval 1h"
+        );
+        lab.shoal(BALANCER, &Vec::from_iter(create.split(' '))).map(drop)
     }
 
     /// A server for each measure, each published, on a cluster of two hosts.
@@ -252,6 +276,7 @@ impl<'a> Ways<'a> {
             Way::Shoal | Way::Tunnel | Way::Ipv4InIpv6 | Way::Xdp | Way::Dsr => {
                 Ports::SHOAL.at(self.lab.addr(ingress()?))
             }
+            Way::External => Ports::SHOAL.at(self.lab.addr(BALANCER)),
             Way::Nftables => Ports::NFTABLES.at(self.lab.addr("n3")),
             Way::Haproxy => Ports::HAPROXY.at(self.lab.addr("n3")),
         })

@@ -98,6 +98,7 @@ impl Performer<'_> {
             Action::KillTask(service) => lab.kill_task(&cluster.process(service)?),
             Action::DrainTask => self.command_task("drain"),
             Action::FreezeTask => self.signal_task(Signal::SIGSTOP),
+            Action::RemoveBackend => self.change_backend("rm"),
             Action::Restart(host) => lab.stop(host.name(), Signal::SIGTERM),
             Action::Kill(host) => lab.kill(host.name()),
             Action::Freeze(host) => self.signal(host, Signal::SIGSTOP),
@@ -122,6 +123,7 @@ impl Performer<'_> {
             }
             Action::DrainTask => self.command_task("resume"),
             Action::FreezeTask => self.signal_task(Signal::SIGCONT),
+            Action::RemoveBackend => self.change_backend("add"),
             Action::Restart(host) | Action::Kill(host) => lab.start(host.name()),
             Action::Freeze(host) => self.signal(host, Signal::SIGCONT),
             Action::Cut(host) => lab.heal(host.name()),
@@ -164,6 +166,10 @@ impl Performer<'_> {
     fn ban(&self, verb: &str) -> Result<()> {
         let flags = format!("--deny-from-{verb} {BANNED}");
         [Service::Web, Service::Db].into_iter().try_for_each(|it| self.update(it, &flags))
+    }
+
+    fn change_backend(&self, verb: &str) -> Result<()> {
+        self.update(Service::Legacy, &format!("--backend-{verb} {}", self.cluster.backends()[0]))
     }
 
     /// The sidelined task, unless a fault or the autoscaler has ended it.

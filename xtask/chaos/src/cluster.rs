@@ -2,15 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use shoal_tests::lab::background::Background;
 use shoal_tests::lab::floating::FLOATING;
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::lab::{CLIENT, Lab, ROUTER, roots, tasks, wait_for};
 
 use crate::plan::{Feature, Host, Service, Step, value};
+use crate::server::{EXTERNAL, EXTERNAL_PORTS};
 
 /// The clients' addresses, in both families. They exist only on the lab's client host.
 const ALLOWED: [&str; 2] = ["198.18.0.0/16", "fd18::/64"];
@@ -22,6 +26,8 @@ const REDIS: &str = "[ -z \"$CRASH\" ] && exec redis-server --dir /var/opt --app
     --appendfsync always --save '' --protected-mode no --set-proc-title no";
 
 pub struct Cluster {
+    /// The process of the external backends. It ends before the lab.
+    _backends: Mutex<Option<Background>>,
     pub lab: Lab,
     pub features: BTreeSet<Feature>,
     /// What the tasks of `web` must respond with once a step is over.
@@ -58,7 +64,16 @@ impl Cluster {
         if features.contains(&Feature::Xdp) {
             lab.set("SHOAL_XDP", "native");
         }
-        Ok(Self { lab, features: features.clone(), version: AtomicU32::new(0) })
+        let serve = || {
+            lab.background(CLIENT, Command::new("/proc/self/exe").arg("--serve").env(EXTERNAL, "1"))
+        };
+        let backends = features.contains(&Feature::External).then(serve).transpose()?;
+        Ok(Self {
+            _backends: backends.into(),
+            lab,
+            features: features.clone(),
+            version: AtomicU32::new(0),
+        })
     }
 
     pub fn has(&self, feature: Feature) -> bool {
@@ -99,12 +114,14 @@ impl Cluster {
         }
         [Service::Web, Service::Db, Service::Edge]
             .into_iter()
+            .chain(self.has(Feature::External).then_some(Service::Legacy))
             .try_for_each(|it| operator.create(it))
     }
 
     pub fn remove_all(&self) -> Result<()> {
         let operator = self.operator(None);
-        operator.run("service rm web edge db")?;
+        operator
+            .run(&format!("service rm web edge db {}", self.flags(Feature::External, "legacy")))?;
         if self.has(Feature::FloatingIp) {
             operator.run("address rm front")?;
         }
@@ -140,10 +157,25 @@ impl Cluster {
                 self.flags(Feature::Filters, &deny)
             ),
             Service::Db => format!("--mount source=data,target=/var/opt -p 6379:6379 {allow}"),
+            // No connection of a run outlasts that.
+            Service::Legacy => format!(
+                "-p 8082:80 --stop-grace-period 2h {} {} {}",
+                self.backends().map(|it| format!("--backend {it}")).join(" "),
+                self.flags(Feature::Affinity, "--affinity client-ip"),
+                self.flags(Feature::Filters, &allow),
+            ),
         }
     }
 
+    /// Those of `legacy`, one of each IP family.
+    pub fn backends(&self) -> [SocketAddr; 2] {
+        [0, 1].map(|at| SocketAddr::new(self.lab.addrs(CLIENT)[at], EXTERNAL_PORTS[at]))
+    }
+
     pub fn entries(&self, service: Service) -> Vec<Entry> {
+        if service == Service::Legacy && !self.has(Feature::External) {
+            return Vec::new();
+        }
         let port = service.port();
         let mut hosts: Vec<_> = Host::ALL.map(|it| (Some(it), self.lab.addrs(it.name()))).into();
         hosts.extend(self.has(Feature::FloatingIp).then_some((None, FLOATING)));
@@ -200,6 +232,7 @@ impl Operator<'_> {
         );
         let (image, binary);
         let program = match service {
+            Service::Legacy => Vec::new(),
             Service::Db => vec!["rootfs:/", "sh", "-c", REDIS],
             Service::Web | Service::Edge => {
                 // A copy, because a build may replace this program during the run.

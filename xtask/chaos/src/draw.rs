@@ -18,6 +18,7 @@ pub fn plan(seed: u64, length: usize) -> Plan {
     let features = features.filter(|it| match it {
         Feature::TunnelOnly => is_tunnel_only,
         Feature::Readiness => has_readiness,
+        Feature::External => seed.is_multiple_of(3),
         _ => dice.0.random(),
     });
     let mut plan = Plan { features: features.collect(), steps: Vec::new() };
@@ -47,6 +48,9 @@ impl Dice {
         let has_readiness = plan.features.contains(&Feature::Readiness);
         let (actions, seconds) = match self.0.random_range(0..20) {
             0 if has_readiness => (vec![Action::DrainTask, fault], outage),
+            1 if plan.features.contains(&Feature::External) => {
+                (vec![Action::RemoveBackend, fault], outage)
+            }
             4 if has_readiness => (vec![Action::FreezeTask], 10),
             0..4 => (vec![change], 0),
             4..8 => (vec![fault], outage),
@@ -63,7 +67,7 @@ impl Dice {
             }
             15 if plan.features.contains(&Feature::Volumes) => (vec![Action::MoveDb(host)], 0),
             15 | 16 => (vec![self.pick(&[Action::StopDb, Action::RemoveDb])], 3),
-            17 => (vec![Action::KillTask(self.pick(Service::value_variants()))], 0),
+            17 => (vec![Action::KillTask(self.pick(&Service::WITH_TASKS))], 0),
             18 => (vec![self.pick(&[Action::Ban, Action::Rotate, Action::Blackout])], 2),
             _ => (vec![self.scale()], 0),
         };

@@ -28,6 +28,7 @@ pub enum Feature {
     Xdp,
     TunnelOnly,
     Readiness,
+    External,
     Aws,
     Gcp,
     Azure,
@@ -80,15 +81,20 @@ pub enum Service {
     Edge,
     /// Redis, with a volume.
     Db,
+    /// Two external backends on the client's host.
+    Legacy,
 }
 
 impl Service {
+    pub const WITH_TASKS: [Self; 3] = [Self::Web, Self::Edge, Self::Db];
+
     /// The published port.
     pub const fn port(self) -> u16 {
         match self {
             Self::Web => 8080,
             Self::Edge => 8081,
             Self::Db => 6379,
+            Self::Legacy => 8082,
         }
     }
 }
@@ -106,6 +112,7 @@ pub enum Oracle {
     Access,
     Balance,
     Status,
+    Doctor,
     Leaks,
 }
 
@@ -127,6 +134,7 @@ pub enum Action {
     KillTask(Service),
     DrainTask,
     FreezeTask,
+    RemoveBackend,
     Restart(Host),
     Kill(Host),
     Freeze(Host),
@@ -254,6 +262,15 @@ impl Plan {
                 !step.actions.contains(&Action::Canary) || self.features.contains(&Feature::Canary),
                 "the action `canary` needs `--features canary`"
             );
+            ensure!(
+                !step.actions.contains(&Action::RemoveBackend)
+                    || self.features.contains(&Feature::External),
+                "the action `remove-backend` needs `--features external`"
+            );
+            let needs_task = |it: Action| {
+                it == Action::KillTask(Service::Legacy) || it.subject() == Some(Service::Legacy)
+            };
+            ensure!(!step.has(needs_task), "`{step}` needs a task, and legacy has none");
             step.validate().with_context(|| format!("cannot run `{step}` as one step"))?;
         }
         Ok(())
@@ -298,6 +315,7 @@ impl Display for Action {
             Self::KillTask(service) => write!(f, "kill-task {service}"),
             Self::DrainTask => write!(f, "drain-task"),
             Self::FreezeTask => write!(f, "freeze-task"),
+            Self::RemoveBackend => write!(f, "remove-backend"),
             Self::Restart(host) => write!(f, "restart {host}"),
             Self::Kill(host) => write!(f, "kill {host}"),
             Self::Freeze(host) => write!(f, "freeze {host}"),
@@ -334,6 +352,7 @@ impl FromStr for Action {
             ["kill-task", service] => Self::KillTask(value(service)?),
             ["drain-task"] => Self::DrainTask,
             ["freeze-task"] => Self::FreezeTask,
+            ["remove-backend"] => Self::RemoveBackend,
             ["restart", host] => Self::Restart(value(host)?),
             ["kill", host] => Self::Kill(value(host)?),
             ["freeze", host] => Self::Freeze(value(host)?),

@@ -1,6 +1,7 @@
 //! Planted faults: real damage, one kind for each oracle, to show that it fires.
 
 use anyhow::Result;
+use shoal_tests::lab::CLIENT;
 use shoal_tests::lab::netns::Netns;
 
 use crate::cluster::Cluster;
@@ -33,6 +34,11 @@ pub fn plant(cluster: &Cluster, oracle: Oracle) -> Result<()> {
             operator.run(&format!("node update --weight 200 {host}"))
         }
         Oracle::Status => inside(Service::Web, &filter("tcp flags syn reject with tcp reset")),
+        // No node can see a fault in the client's host.
+        Oracle::Doctor => {
+            let rule = "ipproto tcp dport 8080 prohibit";
+            lab.sh(CLIENT, &format!("ip rule add {rule}; sleep 25; ip rule delete {rule}"))
+        }
         Oracle::Leaks => {
             lab.sh("n1", "ip link add shleaked type bridge; ip -4 address flush dev docker0")?;
             // The run does not remove it, so its frontend and endpoints stay in the maps.

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
-use clap::ValueEnum as _;
 use shoal_tests::lab::{CLIENT, Lab};
 use xtask::shell::{root, target};
 
@@ -15,8 +14,11 @@ use crate::clients::{Clients, Incident, Kind};
 use crate::cluster::{Cluster, Tasks};
 use crate::oracles::leaks::Inventory;
 use crate::oracles::step::Record;
-use crate::oracles::{Violation, settled};
+use crate::oracles::{Violation, doctor, settled};
 use crate::plan::{Host, Oracle, Plan, Service, Step};
+
+/// Of each daemon's log, printed for a step that fails.
+const LOG_LINES: usize = 12;
 
 pub struct Runner<'a> {
     pub prefix: &'a str,
@@ -67,11 +69,18 @@ impl Runner<'_> {
         let mut outcome = Outcome::default();
         for (number, step) in (1..).zip(steps) {
             eprintln!("{} step {number} of {}: {step}", time_of_day(), steps.len());
+            let logged = Host::ALL.map(|host| (host, log(&cluster.lab, host).lines().count()));
             let (responses, violations) = Self::step(cluster, &mut state, &steps[..number]);
             outcome.steps = number;
             outcome.responses += responses;
             report(violations, &mut outcome);
             if !outcome.failures.is_empty() {
+                // A CI run keeps only its output.
+                for (host, before) in logged {
+                    for line in log(&cluster.lab, host).lines().skip(before).take(LOG_LINES) {
+                        eprintln!("  {host}: {line}");
+                    }
+                }
                 return Ok(outcome);
             }
         }
@@ -89,9 +98,11 @@ impl Runner<'_> {
         let State { clients, tasks } = state;
         let step = steps.last().expect("steps count from 1");
         let (started, mut times) = (Instant::now(), Times::default());
-        let (settled, log, census) = clients.during(cluster, || {
-            actions::perform(cluster, step, &mut times)?;
-            settled::settle(cluster, steps)
+        let ((settled, log, census), all_clear) = doctor::during(cluster, step, || {
+            clients.during(cluster, || {
+                actions::perform(cluster, step, &mut times)?;
+                settled::settle(cluster, steps)
+            })
         });
         let before = &std::mem::replace(tasks, cluster.tasks());
         let record = Record {
@@ -106,7 +117,11 @@ impl Runner<'_> {
             Some(Violation::new(record.judge(incident)?, describe(&record, incident, started)))
         };
         let mut violations: Vec<_> = log.incidents.iter().filter_map(judge).collect();
-        let stopped = Service::value_variants().iter().filter_map(|it| record.stopped(*it));
+        let missed = all_clear.iter().filter_map(|it| doctor::missed(&record, &log.incidents, it));
+        violations.extend(
+            missed.map(|it| Violation::new(Oracle::Doctor, describe(&record, it, started))),
+        );
+        let stopped = Service::WITH_TASKS.iter().filter_map(|it| record.stopped(*it));
         violations.extend(stopped.map(|detail| Violation::new(Oracle::Tasks, detail)));
         match settled.and_then(|()| settled::imbalance(cluster)) {
             Ok(uneven) => violations.extend(uneven.map(|it| Violation::new(Oracle::Balance, it))),
@@ -154,10 +169,14 @@ fn time_of_day() -> String {
     format!("{:02}:{:02}:{:02}", seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60)
 }
 
+fn log(lab: &Lab, host: Host) -> String {
+    fs::read_to_string(lab.log(host.name())).unwrap_or_default()
+}
+
 /// A daemon survives the panic of one of its requests or loops.
 fn panics(lab: &Lab) -> impl Iterator<Item = Violation> {
     Host::ALL.into_iter().filter_map(|host| {
-        let log = fs::read_to_string(lab.log(host.name())).ok()?;
+        let log = log(lab, host);
         let line = log.lines().find(|line| line.contains("panicked"))?;
         Some(Violation::new(Oracle::Status, format!("{host}: {line}")))
     })

@@ -1,4 +1,4 @@
-//! The program of the tasks of `web` and `edge`.
+//! The program of the tasks of `web` and `edge`, and of the external backends.
 //!
 //! It responds to empty lines and datagrams with its task's ID and version. For the line `call`, it
 //! asks `web` by name instead, with the C library's resolver. It never closes a connection while it
@@ -25,7 +25,25 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Bytes of a large response.
 const BULK: usize = 6_000;
 
+/// The variable that makes it the external backends, and their ports.
+pub const EXTERNAL: &str = "EXTERNAL";
+pub const EXTERNAL_PORTS: [u16; 2] = [9_001, 9_002];
+
+/// In place of task and version, it names the host that has forwarded a connection, and its port.
+fn serve_external(port: u16) -> Result<()> {
+    let listener = TcpListener::bind(("::", port))?;
+    loop {
+        let (stream, peer) = listener.accept()?;
+        let host = peer.ip().to_string().pop().unwrap_or_default();
+        spawn(move || respond(&stream, &format!("n{host} {port}\n")));
+    }
+}
+
 pub fn serve() -> Result<()> {
+    if std::env::var_os(EXTERNAL).is_some() {
+        spawn(|| serve_external(EXTERNAL_PORTS[0]));
+        return serve_external(EXTERNAL_PORTS[1]);
+    }
     ensure!(std::env::var_os("CRASH").is_none(), "CRASH is set");
     let terminate = SigSet::from(Signal::SIGTERM);
     terminate.thread_block()?;

@@ -1,12 +1,12 @@
 //! The Debian package: the files, and what dpkg must know and do.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 
-use super::{Tree, VERSION, for_all_to_read, output};
+use super::{Tree, VERSION, for_all_to_read};
 use crate::shell::{root, run};
 
 /// What dpkg runs when the package comes and goes.
@@ -15,10 +15,9 @@ const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 /// Packs the files; adds what dpkg reads to their directory.
 ///
 /// * `compression` - as `dpkg-deb` calls it.
-pub(super) fn package(tree: &Tree, to: &Path, compression: &str) -> Result<PathBuf> {
-    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
-    let architecture = String::from_utf8(architecture)?.trim().to_owned();
-    let libraries = libraries(&tree.directory.join("usr/bin/shoal"), to)?;
+pub(super) fn package(tree: &Tree, to: &Path, compression: &str) -> Result<()> {
+    let architecture = tree.arch.debian();
+    let libraries = format!("libc6 (>= {}), libgcc-s1", tree.glibc);
     let about = tree.directory.join("DEBIAN");
     fs::create_dir(&about)?;
     for script in SCRIPTS {
@@ -32,7 +31,7 @@ pub(super) fn package(tree: &Tree, to: &Path, compression: &str) -> Result<PathB
     )?;
     let bytes = |file: &String| fs::metadata(tree.directory.join(file)).map(|found| found.len());
     let bytes: u64 = tree.files.iter().map(bytes).sum::<Result<_, _>>()?;
-    fs::write(about.join("control"), control(&architecture, &libraries, bytes.div_ceil(1024)))?;
+    fs::write(about.join("control"), control(architecture, &libraries, bytes.div_ceil(1024)))?;
     for_all_to_read(&about)?;
     let version = version(VERSION);
     let package = to.join(format!("shoal_{version}_{architecture}.deb"));
@@ -40,8 +39,7 @@ pub(super) fn package(tree: &Tree, to: &Path, compression: &str) -> Result<PathB
     build.env("SOURCE_DATE_EPOCH", &tree.date);
     build.arg(format!("-Z{compression}")).args(["--root-owner-group", "--build"]);
     build.arg(&tree.directory).arg(&package);
-    run(build.stdout(std::process::Stdio::null()))?;
-    Ok(package)
+    run(build.stdout(std::process::Stdio::null()))
 }
 
 /// What dpkg knows of the package before it has it.
@@ -68,24 +66,9 @@ Description: services on a cluster of Linux hosts
     )
 }
 
-/// Debian sorts `~` before the end, as semver does what stands behind a dash.
-fn version(version: &str) -> String {
+/// dpkg and RPM sort `~` before the end, as semver does what stands behind a dash.
+pub(super) fn version(version: &str) -> String {
     version.replacen('-', "~", 1)
-}
-
-/// The packages whose libraries a program is linked with, in the versions that have what it calls.
-fn libraries(program: &Path, scratch: &Path) -> Result<String> {
-    // `dpkg-shlibdeps` runs in source packages alone.
-    let source = scratch.join("debian");
-    fs::create_dir_all(&source)?;
-    fs::write(source.join("control"), "Source: shoal\n\nPackage: shoal\nArchitecture: any\n")?;
-    let mut look = Command::new("dpkg-shlibdeps");
-    look.current_dir(scratch).arg("-O").arg("-e").arg(program);
-    let found = output(&mut look);
-    fs::remove_dir_all(&source)?;
-    let found = String::from_utf8(found?)?;
-    let libraries = found.trim().strip_prefix("shlibs:Depends=");
-    Ok(libraries.context("dpkg-shlibdeps names no library")?.to_owned())
 }
 
 #[cfg(test)]

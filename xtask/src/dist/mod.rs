@@ -1,9 +1,12 @@
-//! Makes what people install: an archive for any Linux, and a Debian package.
+//! Makes what people install: a Debian package, an RPM package and an archive.
 //!
-//! Both hold the same files, in their places below `/`. The same commit gives the same bytes where
+//! All hold the same files, in their places below `/`. The same commit gives the same bytes where
 //! the tools are the same.
 
+mod binary;
 mod debian;
+mod notices;
+mod rpm;
 
 use std::fs;
 use std::io;
@@ -12,12 +15,17 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 
+pub use self::binary::packet_cases;
+use self::binary::{Binary, Glibc};
+use crate::arch::Arch;
 use crate::build;
 use crate::setup;
 use crate::shell::{root, run, target};
 
 /// The workspace has one version.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+const PROGRAM: &str = "usr/bin/shoal";
 
 /// Files of the source, and where they go.
 const FILES: [(&str, &str); 10] = [
@@ -33,10 +41,11 @@ const FILES: [(&str, &str); 10] = [
     ("docs/installation.md", "usr/share/doc/shoal/installation.md"),
 ];
 
-/// Where Debian's shells look for completions.
-const COMPLETIONS: [(&str, &str); 3] = [
+/// Where shells look for completions. Debian's zsh has another directory than all others.
+const COMPLETIONS: [(&str, &str); 4] = [
     ("bash", "usr/share/bash-completion/completions/shoal"),
     ("zsh", "usr/share/zsh/vendor-completions/_shoal"),
+    ("zsh", "usr/share/zsh/site-functions/_shoal"),
     ("fish", "usr/share/fish/vendor_completions.d/shoal.fish"),
 ];
 
@@ -47,73 +56,106 @@ struct Tree {
     files: Vec<String>,
     /// Seconds since 1970: the commit's date.
     date: String,
+    arch: Arch,
+    glibc: Glibc,
 }
 
-/// Builds for release, packs both and prints where they are.
-pub fn make() -> Result<()> {
-    let dist = target().join("dist");
-    let tree = Tree::lay_out(&build::shoal(true)?, &dist, date()?)?;
-    println!("{}", tree.archive(&dist)?.display());
-    println!("{}", debian::package(&tree, &dist, "xz")?.display());
-    Ok(fs::remove_dir_all(&tree.directory)?)
+/// Builds and packs for each architecture, and prints the checksums.
+pub fn make(architectures: &[Arch]) -> Result<()> {
+    setup::for_dist()?;
+    let (dist, date) = (target().join("dist"), date()?);
+    let binaries: Vec<Binary> =
+        architectures.iter().copied().map(Binary::build).collect::<Result<_>>()?;
+    let native = match binaries.iter().find(|it| it.arch == Arch::HOST) {
+        Some(it) => it.path.clone(),
+        None => build::shoal(false)?,
+    };
+    clear(&dist)?;
+    for binary in &binaries {
+        let mut tree = Tree::lay_out(binary, &native, &dist, date.clone())?;
+        binary.split_symbols(&tree.directory.join(PROGRAM), &dist.join(tree.name() + ".debug"))?;
+        tree.add("usr/share/doc/shoal/third-party-notices", &notices::collect(binary.arch)?)?;
+        tree.archive(&dist)?;
+        rpm::package(&tree, &dist)?;
+        debian::package(&tree, &dist, "xz")?;
+        fs::remove_dir_all(&tree.directory)?;
+    }
+    let mut files = Vec::new();
+    list(&dist, Path::new(""), &mut files)?;
+    let sums =
+        String::from_utf8(output(Command::new("sha256sum").current_dir(&dist).args(files))?)?;
+    print!("In {}:\n{sums}", dist.display());
+    Ok(fs::write(dist.join("SHA256SUMS"), sums)?)
 }
 
 /// Packs a build for the tests that install it.
 ///
-/// * `release` - the one that people get, for machines that are slow themselves.
+/// * `release` - an optimised one, for machines that are slow themselves.
 pub fn for_test(release: bool) -> Result<()> {
     let to = shoal_tests::debian::packages();
     // Any date will do, where the source is no git checkout.
     let date = date().unwrap_or_else(|_| "1".to_owned());
-    let tree = Tree::lay_out(&build::shoal(release)?, &to, date)?;
+    let binary = Binary { path: build::shoal(release)?, arch: Arch::HOST };
+    clear(&to)?;
+    let tree = Tree::lay_out(&binary, &binary.path, &to, date)?;
     // Unpacked at once, and a minute faster made.
     debian::package(&tree, &to, "none")?;
     Ok(fs::remove_dir_all(&tree.directory)?)
 }
 
+fn clear(directory: &Path) -> io::Result<()> {
+    if directory.exists() { fs::remove_dir_all(directory) } else { Ok(()) }
+}
+
 impl Tree {
-    /// Puts everything in its place, in a directory below `to`; what an earlier run left there
-    /// goes.
-    fn lay_out(binary: &Path, to: &Path, date: String) -> Result<Self> {
-        setup::for_dist()?;
-        if to.exists() {
-            fs::remove_dir_all(to)?;
-        }
+    /// Puts everything in its place, in a directory below `to`.
+    ///
+    /// * `native` - a build that runs here, to write the completions and manual pages.
+    fn lay_out(binary: &Binary, native: &Path, to: &Path, date: String) -> Result<Self> {
         let directory = to.join("root");
         let place = |path: &str| -> Result<PathBuf> {
             let path = directory.join(path);
             fs::create_dir_all(path.parent().expect("it is below the directory"))?;
             Ok(path)
         };
-        let shoal = place("usr/bin/shoal")?;
-        // Names stay, so that a backtrace can be read; lines would be most of the file.
-        run(Command::new("strip").arg("--strip-debug").arg("-o").arg(&shoal).arg(binary))?;
+        let mut copy = Command::new(binary.arch.tool("objcopy"));
+        run(copy.arg("--strip-debug").arg(&binary.path).arg(place(PROGRAM)?))?;
         for (source, path) in FILES {
             fs::copy(root().join(source), place(path)?).with_context(|| source.to_owned())?;
         }
         for (shell, path) in COMPLETIONS {
-            fs::write(place(path)?, output(Command::new(&shoal).args(["completion", shell]))?)?;
+            fs::write(place(path)?, output(Command::new(native).args(["completion", shell]))?)?;
         }
         let manual = place("usr/share/man/man1/shoal.1")?;
         let manual = manual.parent().expect("it is in a directory");
-        run(Command::new(&shoal).arg("manual").arg(manual))?;
+        run(Command::new(native).arg("manual").arg(manual))?;
         run(Command::new("gzip").args(["-9", "--no-name", "--recursive"]).arg(manual))?;
         let mut files = Vec::new();
         list(&directory, Path::new(""), &mut files)?;
         for_all_to_read(&directory)?;
-        Ok(Self { directory, files, date })
+        Ok(Self { directory, files, date, arch: binary.arch, glibc: binary.glibc()? })
+    }
+
+    fn add(&mut self, path: &str, text: &str) -> Result<()> {
+        fs::write(self.directory.join(path), text)?;
+        self.files.push(path.to_owned());
+        self.files.sort();
+        for_all_to_read(&self.directory)
+    }
+
+    fn name(&self) -> String {
+        format!("shoal-{VERSION}-{}", self.arch.machine())
     }
 
     /// Directories are not in it: who unpacks it in `/` has them, and keeps them as they are.
-    fn archive(&self, to: &Path) -> Result<PathBuf> {
-        let name = format!("shoal-{VERSION}-{}", std::env::consts::ARCH);
+    fn archive(&self, to: &Path) -> Result<()> {
+        let name = self.name();
         let archive = to.join(format!("{name}.tar.gz"));
         let mut tar = Command::new("tar");
         tar.args(["--create", "--owner=0", "--group=0", "--numeric-owner"]);
         tar.arg(format!("--mtime=@{}", self.date)).arg(format!("--transform=s,^,{name}/,"));
         tar.args(["--use-compress-program", "gzip -9 --no-name", "--file"]).arg(&archive);
-        run(tar.arg("--directory").arg(&self.directory).args(&self.files))?;
-        Ok(archive)
+        run(tar.arg("--directory").arg(&self.directory).args(&self.files))
     }
 }
 

@@ -9,24 +9,30 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::apt_source;
+use crate::arch::Arch;
 use crate::shell::run;
 
 /// What signs Debian's lists.
-const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
+pub(super) const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 
 /// Apt with one suite's list, in a directory of its own.
 pub struct Apt {
     directory: PathBuf,
+    arch: Arch,
 }
 
 impl Apt {
     /// In a directory that is not there yet.
     pub fn new(directory: PathBuf, suite: &str) -> Result<Self> {
+        Self::for_arch(directory, suite, Arch::HOST)
+    }
+
+    pub fn for_arch(directory: PathBuf, suite: &str, arch: Arch) -> Result<Self> {
         std::fs::create_dir_all(directory.join("lists/partial"))?;
         let (mirror, _) = apt_source()?;
         let source = format!("deb [signed-by={KEYRING}] {mirror} {suite} main\n");
         std::fs::write(directory.join("sources.list"), source)?;
-        let apt = Self { directory };
+        let apt = Self { directory, arch };
         run(apt.command("apt-get").args(["-qq", "update"]))?;
         Ok(apt)
     }
@@ -37,9 +43,13 @@ impl Apt {
             ("Dir::Etc::SourceList", self.directory.join("sources.list")),
             ("Dir::Etc::SourceParts", PathBuf::from("/dev/null")),
             ("Dir::State::Lists", self.directory.join("lists")),
+            ("Dir::State::status", PathBuf::from("/dev/null")),
             ("Dir::Cache", self.directory.join("cache")),
         ] {
             apt.arg("-o").arg(format!("{option}={}", path.display()));
+        }
+        for option in ["APT::Architecture", "APT::Architectures"] {
+            apt.arg("-o").arg(format!("{option}={}", self.arch.debian()));
         }
         // Root fetches it itself: apt's own user may not write here.
         apt.args(["-o", "APT::Sandbox::User=root"]).current_dir(&self.directory);
@@ -68,8 +78,19 @@ impl Apt {
     /// Fetches and unpacks packages; gives the directory with all their files.
     pub fn unpack(&self, packages: &[impl AsRef<OsStr>]) -> Result<PathBuf> {
         run(self.command("apt-get").args(["-qq", "download"]).args(packages))?;
+        self.extract(&self.directory)
+    }
+
+    /// The same with all their dependencies.
+    pub fn unpack_with_dependencies(&self, packages: &[&str]) -> Result<PathBuf> {
+        // A system without any installed package.
+        std::fs::create_dir_all(self.directory.join("var/lib/dpkg"))?;
+        self.extract(&self.fetch_for(&self.directory, packages)?)
+    }
+
+    fn extract(&self, archives: &Path) -> Result<PathBuf> {
         let root = self.directory.join("root");
-        for entry in std::fs::read_dir(&self.directory)? {
+        for entry in std::fs::read_dir(archives)? {
             let file = entry?.path();
             if file.extension().is_some_and(|extension| extension == "deb") {
                 run(Command::new("dpkg-deb").arg("--extract").arg(file).arg(&root))?;

@@ -7,12 +7,13 @@ use anyhow::{Context as _, Result, bail};
 use shoal_tests::qemu;
 
 use super::apt::Apt;
-use super::step;
+use super::{OLDEST_DEBIAN, step};
+use crate::arch::Arch;
 use crate::shell::run;
 
 /// Debian's kernel with the drivers that virtual machines need: a third of the usual one's
 /// size, from the same source.
-const KERNEL: &str = "linux-image-cloud-amd64";
+const KERNEL: &str = "linux-image-cloud";
 /// What guests need of the kernel beyond its image: a disk, tasks, and hosts in namespaces.
 const MODULES: [&str; 16] = [
     "bridge",
@@ -39,13 +40,17 @@ pub fn fetch(version: &str) -> Result<()> {
     if image.exists() && modules.exists() {
         return Ok(());
     }
-    let suite = if version == qemu::OLDEST { "bookworm" } else { "stable-backports" };
+    let (suite, arch) = match version {
+        qemu::OLDEST => (OLDEST_DEBIAN, Arch::Amd64),
+        qemu::arm64::KERNEL => (OLDEST_DEBIAN, Arch::Arm64),
+        _ => ("stable-backports", Arch::Amd64),
+    };
     step(&format!("fetching the {version} kernel of Debian's {suite}"), || {
         let directory = image.with_file_name(format!("begun-{version}"));
         // One that was interrupted left its directory.
         let _ = std::fs::remove_dir_all(&directory);
-        let apt = Apt::new(directory.clone(), suite)?;
-        let root = unpack(&apt)?;
+        let apt = Apt::for_arch(directory.clone(), suite, arch)?;
+        let root = unpack(&apt, arch)?;
         let begun = directory.join("modules");
         std::fs::create_dir(&begun)?;
         for module in MODULES {
@@ -63,8 +68,8 @@ pub fn fetch(version: &str) -> Result<()> {
 }
 
 /// Fetches and unpacks the kernel; gives the directory with all its files.
-fn unpack(apt: &Apt) -> Result<PathBuf> {
-    let mut packages = apt.depends(KERNEL, &["linux-image-"])?;
+fn unpack(apt: &Apt, arch: Arch) -> Result<PathBuf> {
+    let mut packages = apt.depends(&format!("{KERNEL}-{}", arch.debian()), &["linux-image-"])?;
     let Some(image) = packages.first().cloned() else { bail!("{KERNEL} names no kernel") };
     // Newer ones come in parts.
     packages.extend(apt.depends(&image, &["linux-binary-", "linux-modules-"])?);

@@ -5,12 +5,14 @@
 //! apt, the kernel programs' compiler by rustup or, where that fails, from Debian's packages.
 
 mod apt;
+mod conda;
 mod emulator;
 mod kernels;
 pub(crate) mod pinned;
 mod swarm;
-mod traefik;
+mod sysroot;
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
@@ -18,8 +20,10 @@ use anyhow::{Context as _, Result, ensure};
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{debian, qemu};
 
+pub use self::conda::{docker_clients, traefik};
 pub use self::swarm::for_swarm;
-pub use self::traefik::traefik;
+pub use self::sysroot::cargo_for;
+use crate::arch::Arch;
 use crate::shell::{free, is_root, run, which};
 
 /// A program and the Debian package that has it.
@@ -48,7 +52,11 @@ const UNIT: [Tool; 9] = [
     ("fusermount", "fuse3"),
 ];
 /// What tests of clusters ask and listen with, beside those and a lab's tools.
-const TEST: [Tool; 8] = [
+const TEST: [Tool; 11] = [
+    ("faketime", "faketime"),
+    ("ssh", "openssh-client"),
+    // An SSH server without a system service.
+    ("dropbear", "dropbear-bin"),
     WIREGUARD[0],
     WIREGUARD[1],
     ("tcpdump", "tcpdump"),
@@ -90,8 +98,8 @@ pub fn for_audit() -> Result<()> {
     })
 }
 
-/// What packages are made with.
-const DIST: [Tool; 2] = [("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")];
+/// Debian 12, which has the oldest supported kernel and C library.
+const OLDEST_DEBIAN: &str = "bookworm";
 /// What a Debian machine is made with, to install a package in.
 const DEBIAN: [Tool; 2] = [("debootstrap", "debootstrap"), ("systemd-nspawn", "systemd-container")];
 /// What that machine has beside the least.
@@ -176,7 +184,29 @@ pub fn for_fuzz() -> Result<()> {
 
 /// What packages are made with.
 pub fn for_dist() -> Result<()> {
-    packages(&DIST)
+    packages(&[("rpmbuild", "rpm"), ("objcopy", "binutils")])
+}
+
+/// The systems on which the suite `dist` runs the packages.
+pub fn for_dist_tests() -> Result<()> {
+    for_kernels()?;
+    packages(&[("qemu-system-aarch64", "qemu-system-arm")])?;
+    kernels::fetch(qemu::arm64::KERNEL)?;
+    for release in [OLDEST_DEBIAN, "trixie"] {
+        debootstrap(&debian::minimal(release), release, "iproute2,curl")?;
+    }
+    let root = qemu::arm64::root();
+    if root.exists() {
+        return Ok(());
+    }
+    step("fetching a root for arm64", || {
+        let begun = root.with_extension("begun");
+        let _ = std::fs::remove_dir_all(&begun);
+        let apt = apt::Apt::for_arch(begun.clone(), OLDEST_DEBIAN, Arch::Arm64)?;
+        let tools = ["busybox", "curl", "iproute2", "libgcc-s1"];
+        std::fs::rename(apt.unpack_with_dependencies(&tools)?, &root)?;
+        Ok(std::fs::remove_dir_all(begun)?)
+    })
 }
 
 /// What a test of the package needs.
@@ -200,21 +230,25 @@ pub fn for_package() -> Result<()> {
 /// A Debian root for containers and virtual machines.
 pub(crate) fn debian_root() -> Result<()> {
     packages(&DEBIAN)?;
-    let base = debian::base();
+    debootstrap(&debian::base(), &apt_source()?.1, ON_DEBIAN)
+}
+
+fn debootstrap(base: &Path, release: &str, include: &str) -> Result<()> {
+    packages(&DEBIAN)?;
     if base.exists() {
         return Ok(());
     }
     step("making a Debian root (a minute)", || {
-        let (mirror, release) = apt_source()?;
+        let (mirror, _) = apt_source()?;
         let begun = base.with_extension("begun");
         // One that was interrupted left its directory.
         let _ = std::fs::remove_dir_all(&begun);
         std::fs::create_dir_all(&begun)?;
         let mut make = Command::new("debootstrap");
-        make.arg("--variant=minbase").arg(format!("--include={ON_DEBIAN}"));
+        make.arg("--variant=minbase").arg(format!("--include={include}"));
         make.arg(release).arg(&begun).arg(mirror).stdout(std::process::Stdio::null());
         run(&mut make)?;
-        Ok(std::fs::rename(begun, &base)?)
+        Ok(std::fs::rename(begun, base)?)
     })
 }
 
@@ -225,8 +259,14 @@ pub fn for_machines() -> Result<()> {
     debian_root()
 }
 
-/// Where apt has this machine's own packages from, and the name of their release.
+/// A Debian mirror and release: those of this machine, if it runs Debian.
 fn apt_source() -> Result<(String, String)> {
+    if !std::fs::read_to_string("/etc/os-release")?.lines().any(|line| line == "ID=debian") {
+        if !Path::new(apt::KEYRING).exists() {
+            apt(&["debian-archive-keyring"])?;
+        }
+        return Ok(("https://deb.debian.org/debian".to_owned(), "trixie".to_owned()));
+    }
     let mut list = Command::new("apt-get");
     list.args(["indextargets", "--format", "$(REPO_URI) $(RELEASE)", "Created-By: Packages"]);
     let found = String::from_utf8(list.output().context("cannot run apt-get")?.stdout)?;

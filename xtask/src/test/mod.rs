@@ -27,6 +27,7 @@ use self::history::SHARES;
 use self::passed::Inputs;
 use self::suites::{Needs, SUITES, Suite, When};
 use self::summary::{Outcome, Summary};
+use crate::arch::Arch;
 use crate::setup::pinned;
 use crate::shell::{is_root, like_cargo, root, target};
 use crate::{build, dist, setup};
@@ -242,6 +243,8 @@ fn install(needs: Needs) -> Result<()> {
         | Needs::Clouds
         | Needs::FormerReleases => Ok(()),
         Needs::Traefik => setup::traefik().map(drop),
+        Needs::NewestClients => setup::docker_clients().map(drop),
+        Needs::Dist => setup::for_dist_tests(),
         Needs::Monitoring => setup::for_monitoring(),
         Needs::Package => setup::for_package(),
         Needs::Machines { .. } => setup::for_machines(),
@@ -261,8 +264,17 @@ fn prepare(needs: Needs) -> Result<Vec<Vec<(&'static str, OsString)>>> {
             return Ok(Cloud::ALL.map(|it| vec![(cloud::VARIABLE, it.name().into())]).into());
         }
         Needs::Traefik => return Ok(vec![vec![("SHOAL_TRAEFIK", setup::traefik()?.into())]]),
+        Needs::NewestClients => {
+            let mut path = setup::docker_clients()?.into_os_string();
+            path.extend([OsString::from(":"), std::env::var_os("PATH").unwrap_or_default()]);
+            return Ok(vec![vec![("PATH", path), ("SHOAL_NEWEST_CLIENTS", "1".into())]]);
+        }
         Needs::Package | Needs::Kernels => dist::for_test(false)?,
         Needs::Machines { release } => dist::for_test(release)?,
+        Needs::Dist => {
+            dist::make(&Arch::ALL)?;
+            return Ok(vec![vec![("SHOAL_ARM64_CASES", dist::packet_cases(Arch::Arm64)?.into())]]);
+        }
         Needs::FormerReleases => {
             let mut variants = Vec::new();
             for release in former::RELEASES {

@@ -7,7 +7,7 @@ pub struct Suite {
     pub name: &'static str,
     /// The integration test targets that it needs built; none stands for every target.
     pub binaries: &'static [&'static str],
-    /// A nextest filter. No test is in two suites, except those that `xdp`, `clouds` and
+    /// A nextest filter. No test is in two suites, except those that `xdp`, `clouds`, `clients` and
     /// `containers` repeat.
     pub tests: &'static str,
     pub when: When,
@@ -46,6 +46,8 @@ pub enum Needs {
     Clouds,
     /// Traefik, which Debian does not have.
     Traefik,
+    /// The newest Docker CLI and Compose.
+    NewestClients,
     /// Prometheus and Chromium.
     Monitoring,
     /// The Debian package, and a root to install it in.
@@ -57,12 +59,14 @@ pub enum Needs {
     },
     /// The package, and other kernels.
     Kernels,
+    /// All that `dist` builds, and systems of both architectures.
+    Dist,
     /// The binaries of former releases. The suite runs with each, by TC and by native XDP.
     FormerReleases,
 }
 
 /// In the order from fast to slow.
-pub const SUITES: [Suite; 23] = [
+pub const SUITES: [Suite; 25] = [
     Suite {
         name: "unit",
         binaries: &[],
@@ -97,7 +101,7 @@ pub const SUITES: [Suite; 23] = [
             "docs/installation.md",
             "examples/monitoring",
             "userspace/node/src/daemon/advertise.rs",
-            "userspace/agent/src/host_shutdown.rs",
+            "userspace/agent/src/host/host_shutdown.rs",
             "userspace/agent/src/leaving.rs",
             "tests/src/debian.rs",
             "tests/tests/package.rs",
@@ -119,7 +123,7 @@ pub const SUITES: [Suite; 23] = [
     Suite {
         name: "cluster",
         binaries: &["e2e", "e2e_demo"],
-        tests: "binary(/^e2e/) - test(/^(docker|examples|monitoring)::/) - test(/former_release/)",
+        tests: "binary(/^e2e/) - test(/^(docker|engine_api::compose|examples|monitoring)::/) - test(/former_release/)",
         when: When::Rotating("all()"),
         needs: Needs::Tools,
         needs_root: true,
@@ -166,14 +170,14 @@ pub const SUITES: [Suite; 23] = [
     Suite {
         name: "kernels",
         binaries: &["datapath_kernel", "dataplane", "kernels"],
-        tests: "binary(=kernels) - test(/^the_newest_kernel/) \
+        tests: "binary(=kernels) - test(/^(the_newest_kernel|dist::)/) \
                 | binary(=datapath_kernel) & test(/^the_oldest_kernel_loads/) \
                 | binary(=dataplane) & test(/est_kernel/)",
         when: When::Changed(&[
             "ebpf/objects",
             "userspace/dataplane/src",
             "tests/src/qemu",
-            "tests/tests/kernels.rs",
+            "tests/tests/kernels/main.rs",
             "userspace/dataplane/tests/dataplane/gro.rs",
             "tests/tests/datapath_kernel.rs",
         ]),
@@ -190,11 +194,11 @@ pub const SUITES: [Suite; 23] = [
             "xtask/src/dist",
             "tests/src/machines",
             "tests/tests/machines.rs",
-            "userspace/dataplane/src/drivers.rs",
-            "userspace/dataplane/src/uplinks.rs",
-            "userspace/dataplane/src/xdp.rs",
-            "userspace/dataplane/src/xdp_root.rs",
-            "userspace/dataplane/src/xdp_trial.rs",
+            "userspace/dataplane/src/attach/drivers.rs",
+            "userspace/dataplane/src/attach/uplinks.rs",
+            "userspace/dataplane/src/attach/xdp.rs",
+            "userspace/dataplane/src/attach/xdp_root.rs",
+            "userspace/dataplane/src/attach/xdp_trial.rs",
         ]),
         needs: Needs::Machines { release: false },
         needs_root: true,
@@ -208,6 +212,15 @@ pub const SUITES: [Suite; 23] = [
         needs: Needs::Traefik,
         needs_root: true,
         tests_per_cpu: 1,
+    },
+    Suite {
+        name: "clients",
+        binaries: &["e2e"],
+        tests: "binary(=e2e) & test(/^(copy::|engine_api::(compose|dockers_own|remote|tools|tutorial))/)",
+        when: When::OnRequest,
+        needs: Needs::NewestClients,
+        needs_root: true,
+        tests_per_cpu: 2,
     },
     Suite {
         name: "monitoring",
@@ -248,7 +261,7 @@ pub const SUITES: [Suite; 23] = [
     Suite {
         name: "containers",
         binaries: &["e2e", "e2e_demo"],
-        tests: "binary(/^e2e/) - test(/^(docker|examples|lab|monitoring)::/) - test(/former_release/)",
+        tests: "binary(/^e2e/) - test(/^(docker|engine_api::compose|examples|lab|monitoring)::/) - test(/former_release/)",
         when: When::OnRequest,
         needs: Needs::Containers,
         needs_root: true,
@@ -306,6 +319,15 @@ pub const SUITES: [Suite; 23] = [
         tests: "binary(=machines) & test(/^the_tour/)",
         when: When::OnRequest,
         needs: Needs::Machines { release: true },
+        needs_root: true,
+        tests_per_cpu: 1,
+    },
+    Suite {
+        name: "dist",
+        binaries: &["kernels"],
+        tests: "binary(=kernels) & test(/^dist::/)",
+        when: When::OnRequest,
+        needs: Needs::Dist,
         needs_root: true,
         tests_per_cpu: 1,
     },

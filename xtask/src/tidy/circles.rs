@@ -10,6 +10,8 @@ use super::File;
 /// Where a module stands in its crate, and the paths that its file names.
 struct Module {
     file: String,
+    /// Its file only declares modules.
+    is_group: bool,
     /// What others may take from here though it is defined elsewhere: name and path.
     brought: BTreeMap<String, Vec<String>>,
     /// Those of the paths that are for others alone.
@@ -57,6 +59,7 @@ fn read(file: &File, at: &[String]) -> Module {
     let code = lines.collect::<Vec<_>>().join("\n");
     let mut module = Module {
         file: file.path.clone(),
+        is_group: code.lines().all(|line| line.is_empty() || line.contains(" mod ")),
         brought: BTreeMap::new(),
         handed_on: BTreeSet::new(),
         named: BTreeSet::new(),
@@ -172,17 +175,22 @@ fn circles(modules: &Modules) -> Vec<String> {
         })
         .collect();
     let reached: BTreeMap<_, _> = arrows.keys().map(|at| (*at, reached(at, &arrows))).collect();
+    // A directory that only groups modules is none itself.
+    let unit = |path: &[String]| {
+        let is_group = path.get(..1).and_then(|top| modules.get(top)).is_some_and(|it| it.is_group);
+        Vec::from_iter(path.iter().take(1 + usize::from(is_group)).cloned())
+    };
     let mut problems = BTreeSet::new();
     for (&at, from_here) in &reached {
         let circle = from_here.iter().copied().filter(|to| reached[*to].contains(at));
         let circle: Vec<&Vec<String>> = circle.collect();
-        if circle.iter().all(|to| to.first() == at.first()) {
+        if circle.iter().all(|to| unit(to) == unit(at)) {
             continue;
         }
         // Those within one module would hide what there is to cut.
         let mut uses = Vec::new();
         for from in &circle {
-            let to = arrows[*from].iter().filter(|to| to.first() != from.first());
+            let to = arrows[*from].iter().filter(|to| unit(to) != unit(from));
             for to in to.filter(|to| circle.contains(to)) {
                 uses.push(format!("{} uses {}", modules[*from].file, modules[to].file));
             }

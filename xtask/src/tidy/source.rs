@@ -47,6 +47,8 @@ pub(super) fn check(file: &File) -> Vec<String> {
     }
     problems.extend(wide(file));
     problems.extend(banned(file));
+    problems.extend(matched_messages(file));
+    problems.extend(paraphrases(file));
     problems.extend(tests(file));
     problems
 }
@@ -63,6 +65,60 @@ fn wide(file: &File) -> Vec<String> {
     let problem =
         |number| format!("{}:{number}: a comment of over {COLUMNS_MAX} columns", file.path);
     lines.map(|(number, _)| problem(number + 1)).collect()
+}
+
+/// Product code that decides by the text of a gRPC error or of a status.
+fn matched_messages(file: &File) -> Vec<String> {
+    if file.path == "mesh/api/src/compat.rs" {
+        return Vec::new();
+    }
+    let matches = |line: &str| {
+        let mut calls =
+            [".message().", ".message.", ".err."].iter().filter_map(|it| line.split_once(it));
+        let methods = ["contains(", "starts_with(", "ends_with(", "strip_"];
+        calls.any(|(_, call)| methods.iter().any(|it| call.starts_with(it)))
+    };
+    let found = product_lines(file).filter(|(_, line)| matches(line));
+    found
+        .map(|(at, _)| format!("{}:{at}: matches a message: add an ErrorReason", file.path))
+        .collect()
+}
+
+/// Homely paraphrases in what the program prints.
+fn paraphrases(file: &File) -> Vec<String> {
+    const PHRASES: [&str; 8] = [
+        " anew",
+        " goes on",
+        " go on ",
+        "the most is",
+        "are the most",
+        "is there already",
+        "look whether",
+        "tried again",
+    ];
+    let is_message = |line: &str| {
+        !line.trim_start().starts_with("//")
+            && !["expect(", "debug!", "reason ="].iter().any(|it| line.contains(it))
+    };
+    let found =
+        product_lines(file).filter(|(_, line)| is_message(line)).filter_map(|(at, line)| {
+            let text = line.split('"').nth(1)?;
+            Some((at, PHRASES.iter().find(|it| text.contains(**it))?.trim()))
+        });
+    found
+        .map(|(at, it)| format!("{}:{at}: {it:?} in a message: use the standard term", file.path))
+        .collect()
+}
+
+/// The numbered lines of a file of the product, without its tests.
+fn product_lines(file: &File) -> impl Iterator<Item = (usize, &str)> {
+    let is_product = ["mesh/", "userspace/"].iter().any(|it| file.path.starts_with(it));
+    let code = file
+        .text
+        .split("#[cfg(test)]")
+        .next()
+        .filter(|_| is_product && !file.path.contains("tests"));
+    (1..).zip(code.unwrap_or_default().lines())
 }
 
 fn has_header(text: &str) -> bool {

@@ -59,6 +59,9 @@ pub const FLOW_LOG_BYTES: u32 = 512 << 10;
 pub struct TaskKey(pub u64);
 
 impl TaskKey {
+    /// Stands for the missing task of a connection that the node itself refuses.
+    pub const NONE: Self = Self(0);
+
     /// * `address` - of either family: the task's IPv6 address ends in its IPv4 one.
     #[inline(always)]
     #[must_use]

@@ -95,7 +95,7 @@ pub const fn node_hint(address: &Address) -> u32 {
 pub struct Endpoint {
     /// The task's address on its network.
     pub address: Address,
-    /// Index of the host's side of the task's veth.
+    /// Index of the host's side of the task's veth, or [`FORWARDER`](super::FORWARDER).
     pub ifindex: u32,
     /// MAC of the host's side, the task's gateway.
     pub gateway: Mac,

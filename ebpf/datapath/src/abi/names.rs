@@ -123,8 +123,14 @@ pub mod maps {
     pub const TAG_HINTS: &str = "TAG_HINTS";
     /// See [`PathField`](crate::abi::PathField).
     pub const BYPASS_PATHS: &str = "BYPASS_PATHS";
+    /// See [`Forwarder`](crate::abi::Forwarder).
+    pub const FORWARDERS: &str = "FORWARDERS";
+    /// See [`Binding`](crate::abi::Binding).
+    pub const BINDINGS: &str = "BINDINGS";
+    /// Their keys, by flow.
+    pub const BINDING_KEYS: &str = "BINDING_KEYS";
     /// All of them.
-    pub const ALL: [&str; 57] = [
+    pub const ALL: [&str; 60] = [
         FRONTENDS,
         ADDRESSES,
         ADDRESS_LINKS,
@@ -182,6 +188,9 @@ pub mod maps {
         TAGS,
         TAG_HINTS,
         BYPASS_PATHS,
+        FORWARDERS,
+        BINDINGS,
+        BINDING_KEYS,
     ];
 }
 

@@ -51,7 +51,7 @@ pub const BOUND_MAX: u32 = 1 << 16;
 /// one by a larger one.
 pub const GROWING_MIN: u32 = 1_024;
 /// Counters by [`Reason`](crate::Reason), with room for more of them.
-pub const COUNTERS_MAX: u32 = 128;
+pub const COUNTERS_MAX: u32 = 256;
 /// Datagrams in several parts that are on their way at a time.
 pub const FRAGMENTS_MAX: u32 = 8_192;
 /// Entries of `NEXT_HOPS`, for each CPU.

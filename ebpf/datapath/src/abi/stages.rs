@@ -45,6 +45,14 @@ macro_rules! with_stages {
             Offer: offer, offer_v4, offer_v6;
             /// A TCP segment for the port of tagged packets.
             Untag: untag, untag_v4, untag_v6;
+            /// A request that was delivered to a forwarder.
+            ToServer: to_server, to_server_v4, to_server_v6;
+            /// One that needs a SNAT port or a route, from [`Stage::ToServer`] and back to it.
+            Bind: bind, bind_v4, bind_v6;
+            /// A packet from an external backend.
+            FromServer: from_server, from_server_v4, from_server_v6;
+            /// A forwarder's response, in its client's IP family.
+            Forwarder: forwarder, forwarder_v4, forwarder_v6;
         }
     };
 }

@@ -11,6 +11,8 @@ pub const SNAT_PORT_MIN: u16 = 61_000;
 
 /// Where a task asks for names, at port 53: `127.0.0.11`, as in Docker.
 pub const NAME_SERVER: [u8; 4] = [127, 0, 0, 11];
+/// Its address in a container where a Docker Engine's DNS server may have that one.
+pub const NAME_SERVER_BEHIND_ENGINE: [u8; 4] = [127, 128, 0, 11];
 /// The port of that address on which the task's name server listens, so that the task may have port
 /// 53 of all its addresses for itself. No protocol is assigned to it.
 pub const NAME_SERVER_PORT: u16 = 10;

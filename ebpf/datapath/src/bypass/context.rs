@@ -23,7 +23,7 @@ const DONT_FRAGMENT: u8 = 0x40;
 const DSCP: u8 = 0xfc;
 
 /// Source and destination address in two words each, the MACs and ports as they are in a frame,
-/// and in the last word the other node, the VNI and the [`Treatment`].
+/// and in the last word the other node, the VNI and the `Treatment`.
 #[derive(Clone, Copy, Debug)]
 pub struct Context(pub [u64; CONTEXT_WORDS]);
 

@@ -89,6 +89,8 @@ impl Events {
     pub const NONE: Self = Self(0);
     /// Of a SYN that opens a connection.
     pub const ATTEMPTED: Self = Self::of(false, Some(ConnectionEvent::Attempted));
+    /// Of the reset that refuses it.
+    pub const REFUSED: Self = Self::of(false, Some(ConnectionEvent::Refused));
 
     #[inline(always)]
     const fn of(is_accepted: bool, other: Option<ConnectionEvent>) -> Self {
@@ -189,7 +191,7 @@ impl FlowState {
     }
 
     /// The state of a UDP flow that is looked up. The timestamp of an idle one is kept at
-    /// [`OLDEST_STEPS`], or it would wrap and pass for a session's again.
+    /// `OLDEST_STEPS`, or it would wrap and pass for a session's again.
     ///
     /// * `now` - in seconds; it may be up to a step ahead.
     /// * `unseen` - seconds since the flow's last lookup.

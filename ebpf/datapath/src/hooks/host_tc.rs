@@ -13,13 +13,14 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Caller, Config, Counter, SNAT_PORT_MIN, Stage},
+    abi::{Caller, Config, Counter, Stage},
     handover::{conclude, leave_to, or_drop, reject, weight},
     hooks::fast_path::forward_request,
     lb::screening::{Miss, Origin},
     lb::select::choose,
     nat::rewrite::rewrite,
     nat::snat,
+    nat::snat_port::may_be_snat,
     tunnel::{exit::leave_host, path_test},
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, Side, V4, V6, tcp_flags},
     wire::packet::{ANSWER, Packet, ethertype, macs_in_words},
@@ -122,12 +123,12 @@ fn is_answer<F: Family, P: Skb, T: Tables>(packet: &P, ip: &Ip<F>, tables: &T) -
         && tables.frontend(index).is_some_and(|frontend| frontend.service != 0)
 }
 
-/// Whether a packet may be for a published port or a task: the one look that all others of the
-/// host's packets cost. Those without ports are few.
+/// Whether a packet may be for a published port or a task: two array lookups, which all others of
+/// the host's packets cost. Those without ports are few.
 #[inline(always)]
 fn may_be_ours<F: Family, P: Packet, T: Tables>(packet: &P, tables: &T) -> bool {
     F::destination_port(packet).is_none_or(|(protocol, port, _)| {
-        port >= SNAT_PORT_MIN
+        may_be_snat(port, tables)
             || tables.frontend(frontend_index(protocol, port)).is_some_and(|it| it.service != 0)
     })
 }

@@ -7,14 +7,19 @@
 
 use crate::{
     Skb, Verdict,
-    abi::{NAME_SERVER, NAME_SERVER_PORT},
+    abi::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT},
     wire::ip::{Edit, Family as _, Side, V4},
     wire::protocol::both_ports,
 };
 
 /// Where clients ask for names.
 const PORT: u16 = 53;
-const ADDRESS: u32 = u32::from_be_bytes(NAME_SERVER);
+
+#[inline(always)]
+const fn is_server(address: u32) -> bool {
+    address == u32::from_be_bytes(NAME_SERVER)
+        || address == u32::from_be_bytes(NAME_SERVER_BEHIND_ENGINE)
+}
 
 /// Decides on a packet from a task's loopback. One that could not be changed whole finds nobody,
 /// and its client asks again.
@@ -24,9 +29,9 @@ pub fn names_tc<P: Skb>(packet: &mut P) -> Verdict {
         refuse(packet);
         return Verdict::PASS;
     };
-    let ports = if (ip.destination, ip.destination_port) == (ADDRESS, PORT) {
+    let ports = if ip.destination_port == PORT && is_server(ip.destination) {
         both_ports(ip.source_port, NAME_SERVER_PORT)
-    } else if (ip.source, ip.source_port) == (ADDRESS, NAME_SERVER_PORT) {
+    } else if ip.source_port == NAME_SERVER_PORT && is_server(ip.source) {
         both_ports(PORT, ip.destination_port)
     } else {
         return Verdict::PASS;
@@ -47,10 +52,13 @@ fn refuse<P: Skb>(packet: &mut P) -> bool {
     packet.reach(V4::QUOTED);
     match V4::quoted(packet) {
         Some(asked)
-            if (asked.destination, asked.destination_port) == (ADDRESS, NAME_SERVER_PORT) =>
+            if asked.destination_port == NAME_SERVER_PORT && is_server(asked.destination) =>
         {
             let ports = both_ports(PORT, asked.source_port);
-            V4::write_quoted(packet, &Edit { side: Side::Task, address: [ADDRESS; 2], ports })
+            V4::write_quoted(
+                packet,
+                &Edit { side: Side::Task, address: [asked.destination; 2], ports },
+            )
         }
         _ => false,
     }

@@ -76,6 +76,19 @@ pub(crate) fn to_peer<F: Family, P: Skb, T: Tables>(
         let task = Asking { endpoint, is_member };
         return ask(packet, (ip, has_ports), task, peer.ring, tables, config, add);
     }
+    to_task(packet, (ip, has_ports), (vni, [source, destination]), peer, config, tables)
+}
+
+/// The same for a task's address.
+#[inline(always)]
+pub(crate) fn to_task<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    (ip, has_ports): (&Ip<F>, bool),
+    (vni, [source, destination]): (u32, [F::Bits; 2]),
+    peer: Peer,
+    config: &Config,
+    tables: &T,
+) -> Decision {
     if peer.backend == 0 {
         return Err(Reason::TaskPeerEnded);
     }

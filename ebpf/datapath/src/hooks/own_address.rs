@@ -33,7 +33,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
         Some(UDP) => is_port_taken::<F, _, _>(packet, endpoint.vni, tables),
         _ => false,
     };
-    Ok(if may_clash { leave_to(Stage::Direct) } else { (Verdict::peer(interface), delivered) })
+    Ok(if may_clash { leave_to(Stage::Direct) } else { (Verdict::task(interface), delivered) })
 }
 
 /// Whether a flow to another address has a datagram's port.

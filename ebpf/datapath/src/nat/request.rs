@@ -59,7 +59,7 @@ impl Request {
             packet.claim();
         }
         let reason = self.reason(Reason::TcDelivered, Reason::MeshDelivered, Reason::TaskDelivered);
-        (Verdict::peer(interface), reason)
+        (Verdict::task(interface), reason)
     }
 
     /// Its flow's key, but for the task's address.

@@ -15,7 +15,7 @@ use crate::{
     conntrack::state::ending,
     handover::{discard, leave_to, reject},
     nat::rewrite::rewrite,
-    nat::snat_port::{PortProbe, answered_task, entry_of, has_ended, response_key},
+    nat::snat_port::{PortProbe, answered_task, entry_of, has_ended, is_from_server, response_key},
     nat::snat_source::{is_for_floating_service, pick_source},
     nat::{NatTables, SnatEvent},
     skb::longest,
@@ -89,11 +89,19 @@ impl Exit {
 #[inline(always)]
 pub(crate) fn uplink<F: Family, P: Skb, T: NatTables>(packet: &P, tables: &T) -> u32 {
     // As the kernel asks for a socket that has no address yet.
-    tables.config().map_or(0, |config| match packet.egress_route::<F>(config.vxlan) {
+    tables
+        .config()
+        .map_or(0, |config| uplink_of::<F>(packet.egress_route::<F>(config.vxlan), config))
+}
+
+/// The same for the result of a route lookup.
+#[inline(always)]
+pub(crate) fn uplink_of<F: Family>(route: u32, config: &Config) -> u32 {
+    match route {
         0 => config.uplink,
         by if by == config.overruled[usize::from(F::NUMBER != V4::NUMBER)] => config.uplink,
         interface => interface,
-    })
+    }
 }
 
 /// Gives a task's egress packet its new source, if its flow is known and up to date.
@@ -294,6 +302,10 @@ pub(crate) fn answer_to_task<F: Family, P: Skb, T: NatTables>(
     ip: &Ip<F>,
     tables: &T,
 ) -> Option<Verdict> {
+    if is_from_server(ip, tables) {
+        return Some(Verdict::stage(Stage::FromServer));
+    }
+    let ip = &ip.reloaded(packet)?;
     let key = response_key(ip);
     let (entry, endpoint) = answered_task::<F, _>(&key, ip.destination, tables)?;
     // An error says that somebody else did not get through.

@@ -25,14 +25,14 @@ use crate::{
 /// Candidates of a flow.
 const TRIES: usize = 5;
 /// Spare ports that are tried. With nine in ten taken, one flow in 700,000 finds none.
-const SPARE_TRIES: u32 = 128;
+pub(crate) const SPARE_TRIES: u32 = 128;
 /// After so many, the best port that is not free is good enough.
-const SPARE_CHOICE: u32 = 16;
+pub(crate) const SPARE_CHOICE: u32 = 16;
 /// How long a silent TCP connection keeps its port, in seconds (RFC 5382, REQ-5).
-const CONNECTION_IDLE: u32 = 2 * 3600 + 4 * 60;
+pub(crate) const CONNECTION_IDLE: u32 = 2 * 3600 + 4 * 60;
 /// The same for everything else, and for a connection that nobody has answered: whoever dials a
 /// dead server again and again would have all ports for it in an hour.
-const OTHER_IDLE: u32 = 180;
+pub(crate) const OTHER_IDLE: u32 = 180;
 /// The same for a question for a name that was answered: each has a port of its own, and no more to
 /// come (RFC 4787, REQ-5).
 const ANSWER_IDLE: u32 = 10;
@@ -41,19 +41,19 @@ const NAMES: u16 = 53;
 /// For how long the remote host may still wait for stray segments of an ended connection, in
 /// seconds. A new one from the same port could be taken for that one; where no other port is free
 /// it is tried.
-const ENDED_IDLE: u32 = 60;
+pub(crate) const ENDED_IDLE: u32 = 60;
 /// Where no port is free, one may be taken from a flow that has been silent for so many seconds,
 /// unless it is an open connection.
-const SHORTAGE_IDLE: u32 = 10;
+pub(crate) const SHORTAGE_IDLE: u32 = 10;
 /// The same for datagrams that nobody has answered, as statsd's, and for answered DNS queries.
-const SHORTAGE_UNANSWERED_IDLE: u32 = 2;
+pub(crate) const SHORTAGE_UNANSWERED_IDLE: u32 = 2;
 /// How many ports the candidates are taken from.
-const PORTS: u16 = u16::MAX - SNAT_PORT_MIN + 1;
+pub(crate) const PORTS: u16 = u16::MAX - SNAT_PORT_MIN + 1;
 
 /// Rank of a port that may not be taken.
-const TAKEN: u32 = 0;
+pub(crate) const TAKEN: u32 = 0;
 /// Rank of one that is free. Between them are those for a shortage, the longest unused highest.
-const FREE: u32 = u32::MAX;
+pub(crate) const FREE: u32 = u32::MAX;
 
 /// The ports that a flow may get, in the order in which they are tried.
 ///
@@ -101,8 +101,15 @@ impl SpareProbe {
     /// As [`PortProbe::of`], among so many ports from the first on.
     #[inline(always)]
     #[must_use]
-    pub fn of(key: &SnatKey, entry: &SnatEntry, [first, count]: [u16; 2]) -> Self {
-        Self { state: hash_of(key, entry), first, count }
+    pub fn of(key: &SnatKey, entry: &SnatEntry, range: [u16; 2]) -> Self {
+        Self::new(hash_of(key, entry), range)
+    }
+
+    /// The same for any hash.
+    #[inline(always)]
+    #[must_use]
+    pub const fn new(hash: u32, [first, count]: [u16; 2]) -> Self {
+        Self { state: hash, first, count }
     }
 
     /// The next port, host order.
@@ -230,7 +237,8 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
 /// upper half. The verifier checks it once, and not for each of 133 steps.
 #[inline(always)] // the body of a global function
 pub fn better_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32, best: u64) -> u64 {
-    let rank = u64::from(rank_candidate(key, now, tables));
+    let rank =
+        u64::from(if is_reserved(key, tables) { TAKEN } else { rank_port(tables, key, now) });
     if rank > best >> 32 { rank << 32 | u64::from(key.port) } else { best }
 }
 
@@ -259,20 +267,17 @@ fn keep<T: NatTables>(flow: &SnatFlow, port: u16, tables: &T) -> u16 {
     if tables.remember_snat_port(flow, port) { port } else { 0 }
 }
 
-/// [`rank_port`], but for ports at which responses would be taken for requests to a service or
-/// to the host, or for packets of the tunnel.
+/// Whether responses to this port would be taken for requests to a service or to the host, or for
+/// packets of the tunnel.
 #[inline(always)]
-fn rank_candidate<T: NatTables>(key: &SnatKey, now: u32, tables: &T) -> u32 {
+pub(crate) fn is_reserved<T: NatTables>(key: &SnatKey, tables: &T) -> bool {
     let port = u16::from_be(key.port);
     let (protocol, mark) = match key.protocol == u32::from(TCP) {
         true => (Protocol::Tcp, Mark::HostTcp),
         false => (Protocol::Udp, Mark::HostUdp),
     };
     let frontend = tables.frontend(frontend_index(protocol, port));
-    if frontend.is_some_and(|frontend| frontend.service != 0) || is_hosts(mark, port, tables) {
-        return TAKEN;
-    }
-    rank_port(tables, key, now)
+    frontend.is_some_and(|frontend| frontend.service != 0) || is_hosts(mark, port, tables)
 }
 
 /// How well the port in this key suits a new flow: the higher the better, and 0 for not at all.
@@ -280,12 +285,22 @@ fn rank_candidate<T: NatTables>(key: &SnatKey, now: u32, tables: &T) -> u32 {
 fn rank_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
     // A copy, as above.
     let key = *key;
-    let Some(entry) = tables.snat_entry(&key) else {
-        return FREE;
-    };
-    let (free_after, shortage_after) = idle_timeouts(&key, entry);
+    if tables.binding(&key).is_some() { TAKEN } else { rank_unbound(tables, &key, now) }
+}
+
+/// The same for a port that no flow to an external backend has.
+#[inline(always)]
+pub(crate) fn rank_unbound<T: NatTables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
+    tables
+        .snat_entry(key)
+        .map_or(FREE, |entry| rank_idle([entry.seen, now], idle_timeouts(key, entry)))
+}
+
+/// The rank of a port whose flow has these [timeouts](idle_timeouts).
+#[inline(always)]
+pub(crate) fn rank_idle([seen, now]: [u32; 2], (free_after, shortage_after): (u32, u32)) -> u32 {
     // Another CPU's packet may be of the next second.
-    match now.saturating_sub(entry.seen) {
+    match now.saturating_sub(seen) {
         idle if idle >= free_after => FREE,
         idle if idle >= shortage_after => TAKEN + 1 + idle,
         _ => TAKEN,
@@ -354,6 +369,15 @@ pub(crate) fn response_key<F: Family>(ip: &Ip<F>) -> SnatKey {
 pub(crate) fn is_response<F: Family, T: NatTables>(ip: &Ip<F>, tables: &T) -> bool {
     tables.is_marked(Mark::Snat, ip.destination_port)
         && answered_task::<F, _>(&response_key(ip), ip.destination, tables).is_some()
+}
+
+/// Whether a packet is an external backend's, for a port that is bound.
+#[inline(always)]
+pub(crate) fn is_from_server<F: Family, T: NatTables>(ip: &Ip<F>, tables: &T) -> bool {
+    tables.is_marked(Mark::Snat, ip.destination_port)
+        && tables
+            .binding(&response_key(ip))
+            .is_some_and(|it| F::narrow(&it.source) == ip.destination)
 }
 
 /// The flow that has a port of this node, and its task.

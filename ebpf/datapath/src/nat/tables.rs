@@ -1,7 +1,7 @@
 //! The tables of SNAT and of fragments.
 
 use crate::{
-    abi::{FragmentKey, Mark, Published, SnatEntry, SnatFlow, SnatKey},
+    abi::{Binding, FragmentKey, Mark, Published, SnatEntry, SnatFlow, SnatKey},
     conntrack::ConntrackTables,
     handover::StageTables,
 };
@@ -31,6 +31,9 @@ pub trait NatTables: ConntrackTables + StageTables {
     /// What was remembered of an egress flow; not to be looked at after
     /// [`Self::remember_snat`].
     fn snat_entry(&self, key: &SnatKey) -> Option<&SnatEntry>;
+
+    /// The flow to an external backend that has this port.
+    fn binding(&self, key: &SnatKey) -> Option<&Binding>;
 
     /// [`find_port`](crate::find_port) in these tables: the kernel has it as a function of its own.
     fn find_port(&self, key: &SnatKey, entry: &SnatEntry, is_open: bool) -> u16;

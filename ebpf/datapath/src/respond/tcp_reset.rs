@@ -4,8 +4,9 @@
 //! may then drop the SYN and leave the client to time out.
 
 use crate::{
-    Reason, Skb, Verdict,
-    abi::Config,
+    Reason, Skb, Tables, Verdict,
+    abi::{Config, Flow, FlowKey},
+    conntrack::state::Events,
     lb::select::opens,
     respond::segment::{self, Header, NO_DATA},
     tunnel::exit::uplink_to,
@@ -46,4 +47,21 @@ pub(crate) fn reset<F: Family, P: Skb>(
         return (Verdict::DROP, Reason::TcRefused);
     }
     (Verdict::neighbour(uplink_to::<F, _>(packet, config)), Reason::TcReset)
+}
+
+/// Reports a SYN that no task can take to the flow log, under
+/// [`TaskKey::NONE`](crate::abi::TaskKey::NONE).
+///
+/// * `task_port` - 0 at a published port, whose target is not known here.
+#[inline(always)]
+pub(crate) fn log<F: Family, T: Tables>(ip: &Ip<F>, task_port: u16, tables: &T) {
+    let key =
+        FlowKey { client: F::wide(ip.source), task_port: task_port.to_be(), ..FlowKey::default() };
+    let flow = Flow {
+        frontend: F::wide(ip.destination),
+        frontend_port: ip.destination_port.to_be(),
+        client_port: ip.source_port.to_be(),
+        ..Flow::default()
+    };
+    tables.observe(&key, &flow, Events::REFUSED);
 }

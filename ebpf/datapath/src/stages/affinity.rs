@@ -4,7 +4,7 @@
 //! does not keep the client, a [search](super::search) looks for one that does.
 //!
 //! In a cluster with an older release, the packet is offered along the
-//! [daisy chain](crate::conntrack::daisy_chain) instead: the first task that has the client or the
+//! daisy chain instead: the first task that has the client or the
 //! flow takes it, or else the ring's. A previous owner that drains or is suspected is not asked.
 
 use crate::{

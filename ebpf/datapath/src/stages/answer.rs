@@ -1,13 +1,13 @@
 //! The stage for what a node answers itself: other nodes' [probes](crate::respond::probe), checks
-//! of its [health](crate::respond::health), [heartbeats](crate::respond::heartbeat), and
-//! connections that it [refuses](crate::respond::tcp_reset).
+//! of its health, [heartbeats](crate::respond::heartbeat), and
+//! connections that it refuses.
 //!
 //! A node forwards while its daemon is down, so it must not look dead then. `ingress_tc` and
 //! `host_tc` hand such packets over unchanged.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::REFUSES_NEW,
+    abi::{Frontend, REFUSES_NEW},
     handover::weight,
     respond::{health, heartbeat, probe, staleness::is_stale, tcp_reset},
     wire::ip::{ETHERTYPE_IPV4, Family, V4, V6},
@@ -43,6 +43,9 @@ fn decide<F: Family, const PROBE: usize, P: Skb, T: Tables>(
         Ok(ip) if ip.protocol == Protocol::Tcp => {
             let frontend = tables.frontend(frontend_index(ip.protocol, ip.destination_port));
             let is_open = frontend.is_some_and(|it| it.is_health() && it.flags & REFUSES_NEW == 0);
+            if !frontend.is_some_and(Frontend::is_health) {
+                tcp_reset::log(&ip, 0, tables);
+            }
             match is_open && !is_stale(config, tables) {
                 true => health::answer(packet, &ip, config),
                 false => tcp_reset::reset(packet, &ip, config),

@@ -1,4 +1,4 @@
-//! The stage for requests that need [more than a lookup](super::deliver).
+//! The stage for requests that need more than a lookup.
 //!
 //! Those are packets whose flow the named task does not have under the client's own port, new flows
 //! whose port is taken or whose service has session affinity, fragments and ICMP errors.

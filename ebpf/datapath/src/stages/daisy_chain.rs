@@ -1,4 +1,4 @@
-//! The stage that offers a segment along the [daisy chain](crate::conntrack::daisy_chain), in a
+//! The stage that offers a segment along the daisy chain, in a
 //! cluster with an older release.
 
 use crate::{

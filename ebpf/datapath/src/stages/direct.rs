@@ -2,8 +2,8 @@
 //!
 //! Such packets need no translation. But a client may use one port for a task's own address and for
 //! its service's, and the task could not tell these flows apart. So each connection is remembered
-//! when it begins, and whichever flow comes second gets an [alternate
-//! port](crate::conntrack::alternate_port). The segments of other connections look nothing up.
+//! when it begins, and whichever flow comes second gets an alternate
+//! port. The segments of other connections look nothing up.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
@@ -11,7 +11,7 @@ use crate::{
     conntrack::flow::request_key,
     conntrack::state::Kind,
     conntrack::track::{self, client_segment, new_flow},
-    handover::weight,
+    handover::{conclude, weight},
     nat::headers::read,
     nat::rewrite::rewrite,
     wire::ip::{Coverage, Family, Side},
@@ -35,8 +35,8 @@ pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict 
         tables.count(reason, add);
         return Verdict::DROP;
     }
-    tables.count(of_hook(Reason::MeshDelivered, Reason::TaskDelivered), add);
-    Verdict::peer(interface)
+    let reason = of_hook(Reason::MeshDelivered, Reason::TaskDelivered);
+    conclude((Verdict::task(interface), reason), tables, add)
 }
 
 /// Remembers a flow that begins, and gives a packet the port that the task knows its flow by.

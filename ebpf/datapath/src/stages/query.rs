@@ -110,7 +110,7 @@ fn first_local<T: Tables>(named: u32, (service, node): (u16, u16), tables: &T) -
     tables.links_of(service).map_or(0, |links| links.next_local)
 }
 
-/// [`FOUND`] if a local backend's task has the flow, or keeps the client of a new one. Otherwise
+/// `FOUND` if a local backend's task has the flow, or keeps the client of a new one. Otherwise
 /// the next local backend, or 0 if this one is gone. The first task with a provisional session is
 /// noted in the message.
 #[inline(always)] // the body of a global function

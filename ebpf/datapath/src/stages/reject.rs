@@ -2,16 +2,17 @@
 //! timeout.
 //!
 //! TCP gets a reset where an address or a port is missing: Linux ignores an ICMP error that comes
-//! back during `connect` itself, until it repeats the SYN a second later. All else gets an [ICMP
-//! error](crate::respond::icmp_error). Both come from the address that the packet was for.
+//! back during `connect` itself, until it repeats the SYN a second later. All else gets an ICMP
+//! error. Both come from the address that the packet was for.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Client, ICMP_ERRORS, Rejection},
+    abi::{Client, ICMP_ERRORS, Rejection, Stage},
     handover::weight,
     lb::rate_limit::Admission,
     respond::icmp_error::{self, Error},
     respond::segment::{self, Header, NO_DATA},
+    respond::tcp_reset,
     tunnel::exit::to_client,
     wire::ip::{Family, Ip},
     wire::packet::{macs_in_words, put_macs},
@@ -39,17 +40,24 @@ fn respond<F: Family, P: Skb, T: Tables>(
     tables: &T,
 ) -> Option<Verdict> {
     let error = match reason {
-        Reason::TaskTooBig | Reason::TcTooBig => Error::too_big::<F>(mtu),
-        Reason::TaskNoRoute => Error::no_route::<F>(),
+        Reason::TaskTooBig | Reason::TcTooBig | Reason::ExternalTooBig => Error::too_big::<F>(mtu),
+        Reason::TaskNoRoute | Reason::ExternalNoRoute => Error::no_route::<F>(),
         _ => Error::refused::<F>(),
     };
     let is_written = match F::parse(packet) {
         Ok(ip) if ip.protocol == Protocol::Tcp && error == Error::refused::<F>() => {
+            // The virtual IP of a service without backends is not in the peer table.
+            if matches!(reason, Reason::TaskNoBackend | Reason::TaskNoPeer)
+                && tcp_reset::is_syn(packet, &ip)
+            {
+                tcp_reset::log(&ip, ip.destination_port, tables);
+            }
             // An address may be missing from the tables for a moment: open connections wait.
             let is_final = matches!(
                 reason,
                 Reason::TaskPeerEnded
                     | Reason::TaskNoPort
+                    | Reason::ExternalNoPort
                     | Reason::TcNotPublished
                     | Reason::TcNoTask
             );
@@ -66,14 +74,24 @@ fn respond<F: Family, P: Skb, T: Tables>(
         return Some(to_client::<F, _>(packet, ends, tables.config()?));
     }
     let [gateway, task] = macs_in_words(packet)?;
-    put_macs(packet, [task, gateway]).then(|| Verdict::peer(packet.interface()))
+    let verdict = match is_by_forwarder(reason) {
+        true => Verdict::stage(Stage::Forwarder),
+        false => Verdict::peer(packet.interface()),
+    };
+    put_macs(packet, [task, gateway]).then_some(verdict)
+}
+
+#[inline(always)]
+const fn is_by_forwarder(reason: Reason) -> bool {
+    use Reason::{ExternalForbidden, ExternalNoPort, ExternalNoRoute, ExternalTooBig};
+    matches!(reason, ExternalNoPort | ExternalNoRoute | ExternalTooBig | ExternalForbidden)
 }
 
 /// Whether a refusal to an external client must be left out. An ICMP error is longer than its
 /// cause, whose source may be spoofed.
 #[inline(always)]
 fn is_over_icmp_rate<F: Family, P: Skb, T: Tables>(packet: &P, reason: Reason, tables: &T) -> bool {
-    if !matches!(reason, Reason::TcNotPublished | Reason::TcNoTask) {
+    if !matches!(reason, Reason::TcNotPublished | Reason::TcNoTask) && !is_by_forwarder(reason) {
         return false;
     }
     let Some([source, _]) = F::addresses(packet) else { return false };

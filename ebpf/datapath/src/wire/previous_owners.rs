@@ -1,7 +1,7 @@
 //! The previous owners of a ring's slot, as a packet's inner source MAC carries them.
 //!
-//! The ingress node takes them from its ring; whoever [sends a packet
-//! on](crate::conntrack::daisy_chain) takes the next one off. See
+//! The ingress node takes them from its ring; whoever sends a packet
+//! on takes the next one off. See
 //! [`abi::PREVIOUS_OWNERS_MAC`](crate::abi::PREVIOUS_OWNERS_MAC) for the bytes.
 
 use crate::{

@@ -8,6 +8,7 @@
 use shoal_datapath::{
     abi::{Flow, FlowKey, SnatEntry, SnatKey},
     conntrack::{events, state::Events},
+    external,
 };
 
 use super::{Maps, flow_storage::Scratch};
@@ -88,4 +89,27 @@ pub unsafe extern "C" fn allocate_port(key: *const SnatKey, entry: *const SnatEn
 pub unsafe extern "C" fn better_port(key: *const SnatKey, now: u32, best: u64) -> u64 {
     // SAFETY: as the caller promises.
     unsafe { key.as_ref() }.map_or(0, |key| shoal_datapath::better_port(&Maps, key, now, best))
+}
+
+/// See [`find_binding_port`](external::find_binding_port).
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn find_binding_port(key: *const SnatKey, hash: u32, is_full: bool) -> u16 {
+    // SAFETY: as the caller promises.
+    unsafe { key.as_ref() }.map_or(0, |key| external::find_binding_port(&Maps, key, hash, is_full))
+}
+
+/// See [`better_binding_port`](external::better_binding_port).
+///
+/// # Safety
+/// As above.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub unsafe extern "C" fn better_binding_port(key: *const SnatKey, is_full: bool, best: u64) -> u64 {
+    // SAFETY: as the caller promises.
+    unsafe { key.as_ref() }
+        .map_or(0, |key| external::better_binding_port(&Maps, key, is_full, best))
 }

@@ -7,10 +7,10 @@ use core::ptr::{self, NonNull};
 
 use aya_ebpf::{
     bindings::{
-        BPF_F_NO_PREALLOC,
+        BPF_F_NO_PREALLOC, BPF_NOEXIST,
         bpf_map_type::{BPF_MAP_TYPE_ARRAY, BPF_MAP_TYPE_HASH, BPF_MAP_TYPE_PERCPU_ARRAY},
     },
-    helpers::bpf_map_lookup_elem,
+    helpers::{bpf_map_delete_elem, bpf_map_lookup_elem, bpf_map_update_elem},
 };
 use shoal_datapath::abi::GROWING_MIN;
 
@@ -69,5 +69,26 @@ impl<
     pub unsafe fn get<K, V>(&self, key: &K) -> Option<&V> {
         // SAFETY: as the caller promises.
         self.find(key).map(|value| unsafe { value.as_ref() })
+    }
+
+    /// Adds an entry; false if the key exists, or the map is full.
+    #[inline(always)]
+    pub fn add<K, V>(&self, key: &K, value: &V) -> bool {
+        const { assert!(size_of::<K>() == KEY && size_of::<V>() == VALUE) };
+        let (map, key, value) =
+            (ptr::from_ref(self).cast_mut(), ptr::from_ref(key), ptr::from_ref(value));
+        // SAFETY: it is a map, and key and value have its sizes.
+        unsafe {
+            bpf_map_update_elem(map.cast(), key.cast(), value.cast(), BPF_NOEXIST.into()) == 0
+        }
+    }
+
+    /// Removes an entry; false if there was none.
+    #[inline(always)]
+    pub fn remove<K>(&self, key: &K) -> bool {
+        const { assert!(size_of::<K>() == KEY) };
+        let (map, key) = (ptr::from_ref(self).cast_mut(), ptr::from_ref(key));
+        // SAFETY: it is a map, and the key has its size.
+        unsafe { bpf_map_delete_elem(map.cast(), key.cast()) == 0 }
     }
 }

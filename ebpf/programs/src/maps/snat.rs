@@ -7,8 +7,8 @@ use aya_ebpf::{
 use shoal_datapath::{
     SnatEvent,
     abi::{
-        FRAGMENTS_MAX, FragmentKey, Mark, Published, SNAT_MAX, SNAT_PORTS_MAX, SNAT_UNANSWERED_MAX,
-        SnatEntry, SnatFlow, SnatKey,
+        Binding, FRAGMENTS_MAX, FragmentKey, Mark, Published, SNAT_MAX, SNAT_PORTS_MAX,
+        SNAT_UNANSWERED_MAX, SnatEntry, SnatFlow, SnatKey,
     },
     nat::NatTables,
 };
@@ -30,7 +30,26 @@ static PUBLISHED: ArrayOfMaps<InnerHash<{ size_of::<u64>() }, { size_of::<Publis
 #[btf_map]
 static PORT_MARKS: Array<[u8; 8], { Mark::ENTRIES }> = Array::new();
 
+#[btf_map]
+pub static BINDINGS: ArrayOfMaps<InnerHash<{ size_of::<SnatKey>() }, { size_of::<Binding>() }>, 1> =
+    ArrayOfMaps::new();
+
+/// Removes the egress flow that has a port.
+#[inline(always)]
+pub fn forget_snat(key: &SnatKey) {
+    // A lookup takes no lock, and there is rarely one.
+    if Maps.snat_entry(key).is_some() {
+        let _ = (SNAT.remove(key), SNAT_UNANSWERED.remove(key));
+    }
+}
+
 impl NatTables for Maps {
+    #[inline(always)]
+    fn binding(&self, key: &SnatKey) -> Option<&Binding> {
+        // SAFETY: the memory stays; see the header for what it may say.
+        unsafe { BINDINGS.get(0)?.get(key) }
+    }
+
     #[inline(always)]
     fn ports(&self, key: &FragmentKey) -> Option<u32> {
         // SAFETY: copied out before anything else runs.

@@ -3,13 +3,12 @@
 use aya_ebpf::bindings::BPF_FIB_LKUP_RET_FWD_DISABLED;
 use shoal_datapath::{
     NO_ROUTE, Packet as _, RouteQuery,
-    abi::other_routes_bit,
     wire::ip::Family,
     wire::layout::{IP, ipv4, ipv6},
 };
 
 use super::Skb;
-use crate::routes::{FibLookup, OTHER_ROUTES, address_link};
+use crate::routes::{FibLookup, address_link, has_other_routes};
 
 impl Skb {
     #[inline(never)] // a lookup takes 64 bytes of stack
@@ -41,8 +40,7 @@ impl Skb {
     pub(super) fn has_other_routes<F: Family>(&self) -> bool {
         let at = IP + if F::IS_IPV6 { ipv6::DESTINATION } else { ipv4::DESTINATION };
         let prefix = self.bytes(at).map_or(0, |prefix| u16::from_be_bytes(*prefix));
-        let (entry, bit) = other_routes_bit(F::IS_IPV6, prefix);
-        OTHER_ROUTES.get(entry).is_some_and(|bits| bits & bit != 0)
+        has_other_routes(F::IS_IPV6, prefix)
     }
 }
 

@@ -42,8 +42,13 @@ impl ManagerLevel for Kind {
 impl ManagerLevel for Secret {}
 impl ManagerLevel for Config {}
 impl ManagerLevel for Address {}
-impl ManagerLevel for DenyList {}
 impl ManagerLevel for VolumeLocation {}
+
+impl ManagerLevel for DenyList {
+    fn manager_level(&self) -> u32 {
+        highest((!self.lists.is_empty()).then_some(Feature::DENY_LISTS))
+    }
+}
 
 impl ManagerLevel for Cluster {
     fn manager_level(&self) -> u32 {
@@ -94,6 +99,7 @@ impl ManagerLevel for Change {
 
 impl ManagerLevel for Batch {
     fn manager_level(&self) -> u32 {
-        self.changes.iter().map(Change::manager_level).max().unwrap_or(0)
+        let own = if self.rewound_from_ns == 0 { 0 } else { 5 };
+        self.changes.iter().map(Change::manager_level).fold(own, u32::max)
     }
 }

@@ -29,7 +29,7 @@ pub enum InvalidContainer {
     #[error("invalid environment variable {entry:?}: use NAME=value")]
     Env { entry: String },
     /// Texts that a process is started with end at the first zero byte.
-    #[error("{field} must not hold a zero byte")]
+    #[error("{field} must not contain a NUL byte")]
     Zero {
         /// The field with the zero byte.
         field: &'static str,
@@ -376,8 +376,8 @@ mod tests {
 
     #[test]
     fn texts_of_a_process_hold_no_zero() {
-        check_edit(|spec| spec.args = vec!["a\0b".into()], "args must not hold a zero byte");
-        check_edit(|spec| spec.env = vec!["A=\0".into()], "env must not hold a zero byte");
+        check_edit(|spec| spec.args = vec!["a\0b".into()], "args must not contain a NUL byte");
+        check_edit(|spec| spec.env = vec!["A=\0".into()], "env must not contain a NUL byte");
     }
 
     #[test]

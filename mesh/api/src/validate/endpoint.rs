@@ -29,7 +29,7 @@ pub enum InvalidEndpoint {
         port: u32,
     },
     /// The cluster chooses single ports only.
-    #[error("EndpointSpec: a range of {count} ports needs a published port to begin with")]
+    #[error("EndpointSpec: a range of {count} ports needs a starting published port")]
     RangeWithoutPort { count: u32 },
     /// The service publishes the same port twice.
     #[error("EndpointSpec: duplicate published ports provided")]
@@ -46,8 +46,7 @@ pub enum InvalidEndpoint {
     /// The address has bits set after its prefix. That may be a typing error, and would let in all
     /// who have the prefix.
     #[error(
-        "EndpointSpec: network \"{network}\" to allow clients from has bits set behind its prefix: \
-         use {meant}"
+        "EndpointSpec: network \"{network}\" to allow clients from has host bits set: use {meant}"
     )]
     HostBits {
         network: String,
@@ -56,7 +55,8 @@ pub enum InvalidEndpoint {
     },
     /// More than [`ALLOW_FROM_MAX`] networks.
     #[error(
-        "EndpointSpec: clients are allowed from {count} networks, and {ALLOW_FROM_MAX} are the most"
+        "EndpointSpec: clients are allowed from {count} networks, which exceeds the limit of \
+         {ALLOW_FROM_MAX}"
     )]
     TooManyNetworks {
         /// Their number.
@@ -64,15 +64,15 @@ pub enum InvalidEndpoint {
     },
     /// The same for the deny list.
     #[error(
-        "EndpointSpec: {count} networks are denied, and {ALLOW_FROM_MAX} are the most for one \
-         service: put longer lists into the cluster's, with `shoal deny add`"
+        "EndpointSpec: {count} networks are denied, which exceeds the limit of {ALLOW_FROM_MAX} \
+         for one service: put longer lists into the cluster's, with `shoal deny add`"
     )]
     TooManyDenied { count: usize },
     /// An entry of the deny list is no network.
     #[error("EndpointSpec: {0}")]
     Denied(#[from] deny_list::InvalidDenied),
     /// More than [`rate::MOST`].
-    #[error("EndpointSpec: a rate limit of {rate}/s is above the most, {}/s", rate::MOST)]
+    #[error("EndpointSpec: a rate limit of {rate}/s exceeds the maximum of {}/s", rate::MOST)]
     Rate { rate: u32 },
     /// No node can have this address.
     #[error("EndpointSpec: a port cannot be published on {ip}: {why}")]
@@ -121,7 +121,8 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result<(), InvalidEndpoint> {
         }
         if let Some(ip) = port.ip() {
             let in_host_mode = port.is_host().then_some(
-                "host mode takes no address: use ingress, or open the port with the address [::]",
+                "host mode does not support a host IP: use ingress, or open the port with the \
+                 address [::]",
             );
             if let Some(why) = address::unusable(ip).or(in_host_mode) {
                 return Err(InvalidEndpoint::HostIp { ip, why });
@@ -208,7 +209,7 @@ mod tests {
         let text = "EndpointSpec: duplicate published ports provided";
         check(&[range(10_000, 1, 5_000), port(14_999, 80)], text);
         check(&[range(10_000, 1, 5_000), port(15_000, 80)], "");
-        let text = "EndpointSpec: a range of 300 ports needs a published port to begin with";
+        let text = "EndpointSpec: a range of 300 ports needs a starting published port";
         check(&[range(0, 1, 300)], text);
     }
 
@@ -237,11 +238,12 @@ mod tests {
             );
             check(&["10.0.0.0/8", none], &text);
         }
-        let text = "EndpointSpec: network \"10.1.0.0/8\" to allow clients from has bits set behind \
-                    its prefix: use 10.0.0.0/8";
+        let text = "EndpointSpec: network \"10.1.0.0/8\" to allow clients from has host bits \
+             set: use 10.0.0.0/8";
         check(&["10.1.0.0/8"], text);
         check(&["10.0.0.0/8"; ALLOW_FROM_MAX], "");
-        let text = "EndpointSpec: clients are allowed from 257 networks, and 256 are the most";
+        let text = "EndpointSpec: clients are allowed from 257 networks, which exceeds the limit \
+             of 256";
         check(&["10.0.0.0/8"; ALLOW_FROM_MAX + 1], text);
     }
 

@@ -71,7 +71,7 @@ pub enum InvalidFile {
         target: String,
     },
     /// The file's target is in a mount, so the file would be written to the host and stay there.
-    #[error("{what} '{name}' cannot be in {target}: what is mounted there is shared with the host")]
+    #[error("{what} '{name}' cannot be in {target}: that mount is shared with the host")]
     Shared {
         /// `secret` or `config`.
         what: &'static str,
@@ -246,7 +246,7 @@ mod tests {
             let got = references(&container).err().map(|invalid| invalid.to_string());
             assert_eq!(got.unwrap_or_default(), expected, "{container:?}");
         };
-        let shared = "secret 'a' cannot be in /srv/: what is mounted there is shared with the host";
+        let shared = "secret 'a' cannot be in /srv/: that mount is shared with the host";
         check(BindPropagation::Rshared, "/srv/key", shared);
         check(BindPropagation::Shared, "/srv/b/key", shared);
         check(BindPropagation::Rshared, "/srvs/key", "");

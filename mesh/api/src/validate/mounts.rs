@@ -74,7 +74,7 @@ pub enum InvalidMount {
     #[error("invalid mount config for type \"tmpfs\": mode {mode:o} is not permission bits")]
     TmpfsMode { mode: u32 },
     /// Paths end at the first zero byte.
-    #[error("a mount must not hold a zero byte")]
+    #[error("a mount must not contain a NUL byte")]
     Zero,
 }
 

@@ -55,8 +55,8 @@ pub enum InvalidNetwork {
     NotIpv6 { text: String },
     /// The gateway's IPv6 address must end in its IPv4 address, like all others.
     #[error(
-        "ipam configuration: invalid gateway {text}: on this network it goes with {gateway}, and is \
-         {expected}"
+        "ipam configuration: invalid gateway {text}: on this network it is derived from {gateway} \
+         and must be {expected}"
     )]
     Gateway6 {
         text: String,
@@ -94,7 +94,7 @@ pub enum InvalidNetwork {
         least: u16,
     },
     /// A task has one address on each network, so a service cannot be on a network twice.
-    #[error("network {target} is given twice")]
+    #[error("network {target} is specified more than once")]
     Twice { target: String },
     /// Each network's interface in a task is named by one character.
     #[error("a service can be on at most {NETWORKS_MAX} networks")]
@@ -114,7 +114,7 @@ pub enum InvalidNetwork {
     /// The task listens on its node's own ports, so there is nothing to lead clients to.
     #[error(
         "port {port} cannot be published with network host: the task listens on its node's own \
-         ports. Leave --publish out, or reserve the port of the node with \
+         ports. Omit --publish, or reserve the port of the node with \
          published={port},target={port},mode=host"
     )]
     HostPort {
@@ -407,7 +407,7 @@ mod tests {
             assert_eq!(got.unwrap_or_default(), expected);
         };
         check(&[network("a", &["db", "db.local", "_db."]), network("b", &["db"])], "");
-        check(&[network("a", &[]), network("a", &[])], "network a is given twice");
+        check(&[network("a", &[]), network("a", &[])], "network a is specified more than once");
         check(&[network("", &[])], "a service's network must have a name");
         check(&[network("a", &["d b"])], "invalid network alias \"d b\"");
         check(&[network("a", &[""])], "invalid network alias \"\"");

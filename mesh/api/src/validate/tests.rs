@@ -53,7 +53,7 @@ fn a_spec_is_not_larger_than_a_batch_can_bear() {
     check(&large, "");
     large.labels.insert("note".into(), "x".repeat(MAX_SPEC_BYTES));
     let bytes = large.encoded_len();
-    check(&large, &format!("service spec is {bytes} bytes long, the most is 65536"));
+    check(&large, &format!("service spec is {bytes} bytes long, which exceeds the limit of 65536"));
 }
 
 #[test]

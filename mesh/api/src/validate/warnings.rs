@@ -41,7 +41,7 @@ pub fn service_warnings(spec: &ServiceSpec) -> Vec<Warning> {
         labels.any(|(key, value)| key.to_ascii_lowercase().ends_with(end) && value != "false")
     };
     if spec.balancing().canary != 0 && is_on(".server.port") && !is_on(".lbswarm") {
-        let text = "Traefik gives a canary as much as any task: let it use the virtual IP, with \
+        let text = "Traefik ignores the canary's traffic share: make it use the virtual IP, with \
                     the label traefik.swarm.lbswarm=true";
         warn(&["deploy", "labels"], text.to_owned());
     }
@@ -59,7 +59,7 @@ pub fn service_warnings(spec: &ServiceSpec) -> Vec<Warning> {
     let check = task.container.as_ref().and_then(|container| container.healthcheck.as_ref());
     match check.map_or(&[][..], |check| &check.test) {
         [kind, _, _, ..] if kind == "CMD-SHELL" => {
-            let text = "CMD-SHELL runs only its first argument: write the command as one text";
+            let text = "CMD-SHELL runs only its first argument: write the command as one string";
             warn(&["healthcheck", "test"], text.to_owned());
         }
         [kind, ..] if !matches!(kind.as_str(), "NONE" | "CMD" | "CMD-SHELL") => {

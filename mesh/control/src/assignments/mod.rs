@@ -31,7 +31,7 @@ use shoal_api::{
 use crate::draft::Touched;
 use crate::id::{Hasher, Id};
 use crate::log::LogLine;
-use crate::sessions::{RESTART_GRACE, Sessions};
+use crate::nodes::sessions::{RESTART_GRACE, Sessions};
 use crate::store::Store;
 
 use drains::Drains;
@@ -281,7 +281,7 @@ impl AssignmentSets {
         }
         for id in &news.services {
             if self.routes.service(id, store.service(id).map(|service| &**service)) {
-                news.tasks.extend(store.tasks_of_service(id).filter(has_address).map(id_of));
+                news.tasks.extend(store.tasks_and_forwarders(id).filter(has_address).map(id_of));
             }
         }
     }

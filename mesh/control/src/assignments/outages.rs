@@ -1,9 +1,9 @@
 //! Outages: the nodes that are down, and whose tasks still have routes.
 //!
-//! A task that the [evictor](crate::evictor) keeps may outlive its node's outage, and so may its
-//! connections. It stays in the routes as a draining backend with `keeps_place`, which tells the
-//! nodes that it is no last resort for new connections. The routes end with its eviction, or after
-//! [`ROUTE_TIMEOUT`]. Nothing is written to the store.
+//! A task that the [evictor](crate::reconcilers::evictor) keeps may outlive its node's outage, and
+//! so may its connections. It stays in the routes as a draining backend with `keeps_place`, which
+//! tells the nodes that it is no last resort for new connections. The routes end with its eviction,
+//! or after [`ROUTE_TIMEOUT`]. Nothing is written to the store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

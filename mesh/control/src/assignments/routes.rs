@@ -281,7 +281,9 @@ impl Routes {
     pub(super) fn deny_lists(&mut self, store: &Store) {
         for shard in 0..=u8::MAX {
             let number = u32::from(shard) + 1;
-            let list = store.deny_list(shard).map(|list| (number, DenyList::clone(list)));
+            let list = store
+                .deny_list(shard)
+                .map(|list| (number, DenyList { lists: BTreeMap::new(), ..DenyList::clone(list) }));
             self.deny_lists.set("", number, list);
         }
     }
@@ -410,6 +412,7 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
             cold: 0,
             drained: task.drained,
             not_ready,
+            external_backend: task.external_backend().unwrap_or_default().to_owned(),
         };
         Some((attachment.backend, route))
     };

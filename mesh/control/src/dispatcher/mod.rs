@@ -20,23 +20,23 @@ use shoal_api::{
 };
 
 use crate::assignments::AssignmentSets;
-use crate::certificate_policy::CertificatePolicy;
-use crate::data_path;
 use crate::draft::{Draft, Touched};
 use crate::encryption;
 use crate::features;
 use crate::id::Id;
-use crate::instances::Instances;
 use crate::log::LogLine;
-use crate::membership::check_addr;
-use crate::node_failure::FailureClassifier;
-use crate::node_input;
-use crate::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER};
-use crate::node_registration;
-use crate::orphans::{self, Orphans};
+use crate::nodes::certificate_policy::CertificatePolicy;
+use crate::nodes::data_path;
+use crate::nodes::instances::Instances;
+use crate::nodes::membership::check_addr;
+use crate::nodes::node_failure::FailureClassifier;
+use crate::nodes::node_input;
+use crate::nodes::node_liveness::{Liveness, NodeLiveness, ORPHANED_AFTER};
+use crate::nodes::node_registration;
+use crate::nodes::sessions::Sessions;
+use crate::reconcilers::orphans::{self, Orphans};
 use crate::refusal::Refusal;
 use crate::role::{Role, StepContext};
-use crate::sessions::Sessions;
 use crate::store::Store;
 
 use reports::{Report, Reports};

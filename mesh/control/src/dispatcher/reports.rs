@@ -12,11 +12,11 @@ use shoal_api::{Obstacle, Task, TaskState, TaskStatusUpdate};
 
 use crate::answer::WriteAnswer;
 use crate::draft::{BATCH_OBJECTS, Draft};
+use crate::nodes::sessions::Sessions;
+use crate::nodes::{node_input, node_registration};
 use crate::orchestrator::is_wanted;
 use crate::refusal::Refusal;
-use crate::sessions::Sessions;
 use crate::volumes;
-use crate::{node_input, node_registration};
 
 /// Statuses that may be staged before the roles have their turns.
 const SHARE: usize = BATCH_OBJECTS / 2;

@@ -1,5 +1,5 @@
-//! Silent nodes: the dispatcher collects the evidence, asks the [classifier](crate::node_failure),
-//! and stores the verdict as the node's state.
+//! Silent nodes: the dispatcher collects the evidence, asks the
+//! [classifier](crate::nodes::node_failure), and stores the verdict as the node's state.
 
 use shoal_api::duration::HEARTBEATS_MISSED;
 use shoal_api::time::Timestamp;
@@ -9,9 +9,9 @@ use super::Dispatcher;
 use crate::draft::Draft;
 use crate::id::Id;
 use crate::log::LogLine;
-use crate::node_failure::{Case, HOST_RESPONDS, UNREACHABLE, Verdict, fresh};
-use crate::node_liveness::{Liveness, ORPHANED_AFTER, period};
-use crate::orphans;
+use crate::nodes::node_failure::{Case, HOST_RESPONDS, UNREACHABLE, Verdict, fresh};
+use crate::nodes::node_liveness::{Liveness, ORPHANED_AFTER, period};
+use crate::reconcilers::orphans;
 use crate::refusal::Refusal;
 use crate::role::StepContext;
 use crate::store::{Claim, Store};
@@ -56,7 +56,7 @@ impl Dispatcher {
         let id = self.own_session(session_id, caller)?;
         self.classifier.set_restarting(id, true);
         let name = store.node(&id)?.hostname();
-        Some(LogLine::info(format!("the daemon of node {name} stops for a restart")))
+        Some(LogLine::info(format!("the daemon of node {name} is restarting")))
     }
 
     /// A daemon of an older release announces no restart, and its host cannot be probed. But if its
@@ -99,7 +99,8 @@ impl Dispatcher {
         }
         if self.told_cut_off && !self.classifier.is_cut_off(self.now) {
             self.told_cut_off = false;
-            let text = "most nodes send heartbeats again: tasks are replaced as usual";
+            let text =
+                "heartbeats from most nodes have resumed: task rescheduling is enabled again";
             context.log.push(LogLine::info(text.to_owned()));
         }
         context.is_in_doubt = self.classifier.is_in_doubt(self.now);
@@ -117,8 +118,9 @@ impl Dispatcher {
         // The only node of a cluster is not cut off from anybody.
         if all > 1 && !std::mem::replace(&mut self.told_cut_off, true) {
             context.log.push(LogLine::warning(format!(
-                "{silent} of {all} nodes are silent: the managers may be cut off, so they replace \
-                 no task for 5 minutes, and then those of one unreachable node every 30 s"
+                "{silent} of {all} nodes are missing heartbeats: the managers may be partitioned, \
+                 so rescheduling is paused for 5 minutes, then limited to one unreachable node \
+                 every 30 s"
             )));
         }
     }

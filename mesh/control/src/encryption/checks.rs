@@ -24,8 +24,8 @@ pub(crate) fn check_node(store: &Store, node: Option<&NodeDescription>) -> Resul
         && !node.is_some_and(NodeDescription::has_wireguard)
     {
         return Err(Refusal::CannotEncrypt {
-            lacks: "has no WireGuard: use a kernel that has it, or install wireguard-go and set \
-                    wireguard = \"userspace\" in shoal.toml, then restart the daemon",
+            lacks: "lacks WireGuard support: use a kernel that has it, or install wireguard-go and \
+                    set wireguard = \"userspace\" in shoal.toml, then restart the daemon",
         });
     }
     Ok(())

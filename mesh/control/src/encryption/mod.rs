@@ -240,7 +240,9 @@ fn why_not(
     };
     let Some(peers) = names(unreached) else {
         let narrow = names(&report.narrow).filter(|_| gate == Gate::Reached)?;
-        return Some(format!("its longest encrypted packets are lost on the way to {narrow}"));
+        return Some(format!(
+            "its full-size encrypted packets are dropped on the path to {narrow}"
+        ));
     };
     Some(match generation.map(|generation| now.port_of(generation)) {
         Some(port) => format!("no WireGuard handshake with {peers} on port {port}/udp"),
@@ -254,5 +256,5 @@ fn told(now: &Encryption, next: &Encryption) -> Option<String> {
         return Some(format!("encryption of all traffic is in phase {}", next.phase().word()));
     }
     let has_rotated = now.is_rotating() && !next.is_rotating() && next.port != 0;
-    has_rotated.then(|| "all nodes have new WireGuard keys".to_owned())
+    has_rotated.then(|| "WireGuard key rotation is complete on all nodes".to_owned())
 }

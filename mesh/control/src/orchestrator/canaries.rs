@@ -8,16 +8,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::{Service, Task, TaskState};
+use shoal_api::{Service, Task, TaskState, dirty};
 
+use super::restart;
 use super::service_pass::{Entry, ServicePass};
 use super::slot_key::{SlotKey, SlotState};
 use super::task::is_wanted;
-use super::{dirty, restart};
-
-/// How the message of a rollback for failed connections begins. It stays when the rollback is
-/// complete, which is at once, and no task's error has the cause.
-pub(crate) const ROLLED_BACK: &str = "canary rolled back";
 
 /// The spec that a new task gets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,7 @@
 //!    stopped. One run can be queued. With `replace` the previous run is ended for it.
 //! 4. A job whose run is over is *idle*. The orchestrator then starts no task, so that a change of
 //!    the spec or a node that returns does not run the job at the wrong time.
+//! 5. Runs repeat only if the cluster's time is set back by three hours or more.
 //!
 //! The tasks of a run are made by [`super::jobs`], as for any job.
 
@@ -21,6 +22,7 @@ use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::log::LogLine;
 use crate::store::Store;
+use crate::store::rewind::UNKNOWN_RUN;
 
 /// Missed runs that are counted after an outage. Counting years of minutes would stall the leader.
 const MISSED_MAX: usize = 1_000;
@@ -156,6 +158,10 @@ fn look_at(draft: &mut Draft<'_>, id: Id, log: &mut Vec<LogLine>) {
     let store: &Store = draft;
     let Some((service, schedule, before)) = scheduled(store, id) else { return };
     let (mut job, name) = (before, service.name());
+    if job.next_run_at_ns == UNKNOWN_RUN {
+        let next = schedule.timetable().ok().and_then(|it| it.next(now));
+        job.next_run_at_ns = next.map_or(0, Timestamp::nanos);
+    }
     let due = next_run(&job).filter(|at| *at <= now);
     // A global job has no task while no node fits it. Its run waits for one, until the next is due.
     let waits = || due.is_none() && service.mode().is_global() && !has_begun(store, service);
@@ -166,7 +172,7 @@ fn look_at(draft: &mut Draft<'_>, id: Id, log: &mut Vec<LogLine>) {
     if let Some(first) = due {
         let last = move_on(&mut job, schedule, first, now);
         if last != first {
-            log.push(LogLine::warning(format!("job {name} missed runs: only the last is made up")));
+            log.push(LogLine::warning(format!("job {name} missed runs: only the last is run now")));
         }
         if job.queued || (schedule.overlap() == ScheduleOverlap::Skip && is_busy(&job)) {
             skip(&mut job, last);

@@ -7,7 +7,8 @@
 //!    node from the beginning. The scheduler only checks whether the task fits, and says why not.
 //! 3. A node that is paused, silent or cannot run new tasks keeps its task but gets no new one, and
 //!    updates pass it over until that is over. A node that is drained or does not fit any more
-//!    loses its task, and so does one that is down when the task is [evicted](crate::evictor).
+//!    loses its task, and so does one that is down when the task is
+//!    [evicted](crate::reconcilers::evictor).
 //! 4. A global job runs on the nodes that were members when the run began.
 //!
 //! Source: `SwarmKit`, manager/orchestrator/{global,jobs/global}. There are two differences. A node
@@ -158,7 +159,7 @@ impl<K: NodeSlotKey> PerNode<K> {
 }
 
 /// Whether nothing changed that placement depends on.
-fn is_alike(old: &Node, new: &Node) -> bool {
+pub(super) fn is_alike(old: &Node, new: &Node) -> bool {
     let addr = |node: &Node| node.status.as_ref().map(|status| status.addr.clone());
     old.spec == new.spec
         && old.description == new.description

@@ -7,10 +7,11 @@
 //! * [`service_slots`] remembers the tasks of each slot ([`slot_key`]), and [`scale_down`] which
 //!   slot goes first; [`slot_view`] says what a slot is like;
 //! * [`restart`] decides which ended tasks are replaced, and after which delay;
-//! * [`dirty`] decides which tasks are out of date, [`update`] replaces them, at the pace of
+//! * `dirty` decides which tasks are out of date, [`update`] replaces them, at the pace of
 //!   [`update_pace`].
 //!
-//! [`cron`] begins and ends the runs of scheduled jobs.
+//! [`cron`] begins and ends the runs of scheduled jobs. [`Forwarders`] keeps the tasks that stand
+//! for external backends.
 //!
 //! Orchestrators choose no node and no address. Of a task they write the desired state, never the
 //! state.
@@ -19,7 +20,7 @@
 
 pub(crate) mod canaries;
 mod cron;
-pub(crate) mod dirty;
+mod forwarders;
 mod global;
 mod jobs;
 mod not_ready;
@@ -37,6 +38,7 @@ mod update;
 mod update_pace;
 
 pub(crate) use cron::job_status;
+pub(crate) use forwarders::Forwarders;
 pub(crate) use global::Global;
 pub(crate) use jobs::Jobs;
 pub(crate) use replicated::Replicated;

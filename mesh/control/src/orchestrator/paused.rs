@@ -3,14 +3,13 @@
 //! Slots that the update has not reached, and new ones, run the previous spec. A scale-down removes
 //! the new version first.
 
-use shoal_api::{ServiceSpec, Task, UpdateState};
+use shoal_api::{ServiceSpec, Task, UpdateState, dirty};
 
 use super::canaries::Track;
-use super::dirty;
 use super::service_pass::ServicePass;
 use super::slot_key::{SlotKey, SlotState};
 use super::task::is_wanted;
-use crate::secrets;
+use crate::writes::secrets;
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The version and spec from before a paused update, if tasks can still be created from them.

@@ -69,7 +69,7 @@ impl<K: SlotKey> Reconciler<K> {
         for service in store.services() {
             self.meet(service);
         }
-        for task in store.tasks() {
+        for task in store.tasks().filter(|task| !task.is_forwarder()) {
             if let Some(slots) = self.services.get_mut(&Id::of(&task.service_id)) {
                 let slot = K::of_task(task);
                 slots.insert(Id::of(&task.id), slot);
@@ -193,7 +193,7 @@ impl<K: SlotKey> Reconciler<K> {
 
     fn hear_of_task(&mut self, store: &Store, id: Id, service_id: Id) {
         let Some(slots) = self.services.get_mut(&service_id) else { return };
-        let Some(task) = store.task(&id) else {
+        let Some(task) = store.task(&id).filter(|task| !task.is_forwarder()) else {
             if let Some(slot) = slots.forget(id) {
                 slots.dirty.insert(slot);
                 self.enqueue(service_id);

@@ -3,7 +3,8 @@
 //! First go slots whose task does not run yet or any more, then those on the node with most tasks
 //! of the service, then those with the highest number. The order is computed when a service has too
 //! many slots, and kept up to date from then on: removing a thousand slots costs one look at all of
-//! them and a thousand searches.
+//! them and a thousand searches. Before that order come slots that get no traffic or are idle: see
+//! `unneeded` in [`replicated`](super::replicated).
 
 use std::array;
 use std::collections::{BTreeMap, BTreeSet};

@@ -26,10 +26,9 @@ use std::time::Duration;
 
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
-use shoal_api::{Service, ServiceSpec, Task, TaskSpec, TaskState, UpdateOrder};
+use shoal_api::{Service, ServiceSpec, Task, TaskSpec, TaskState, UpdateOrder, dirty};
 
 use super::canaries::Track;
-use super::dirty;
 use super::restart::{self, OLD_TASK_TIMEOUT};
 use super::service_slots::{Holder, Progress, ServiceSlots};
 use super::slot_key::{SlotKey, SlotState};

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use shoal_api::{Task, TaskState};
+use shoal_api::{Task, TaskState, dirty};
 
-use super::dirty;
 use super::restart;
 use super::service_pass::ServicePass;
 use super::service_slots::{Holder, MISFIT, Progress, version_of};

@@ -84,12 +84,20 @@ pub(crate) enum Fit {
 impl Fit {
     pub(crate) fn of(service: &Service, node: &Node) -> Self {
         let placement = service.spec.as_ref().and_then(|spec| spec.placement());
-        let fits = placement.is_none_or(|placement| {
-            let constraints = constraint::parse(&placement.constraints).unwrap_or_default();
-            constraint::matches(&constraints, node)
-                && constraint::platform_fits(&placement.platforms, node)
-        });
-        let can_start = node.obstacle() == Obstacle::None
+        match placement {
+            Some(it) if !constraint::platform_fits(&it.platforms, node) => Self::Refuses,
+            _ => Self::by_constraints(placement.map_or(&[], |it| &it.constraints), node, false),
+        }
+    }
+
+    /// The same for a task that needs neither an image nor a runtime.
+    pub(crate) fn of_forwarder(constraints: &[String], node: &Node) -> Self {
+        Self::by_constraints(constraints, node, node.obstacle() == Obstacle::NoRuntime)
+    }
+
+    fn by_constraints(constraints: &[String], node: &Node, ignores_obstacle: bool) -> Self {
+        let fits = constraint::matches(&constraint::parse(constraints).unwrap_or_default(), node);
+        let can_start = (ignores_obstacle || node.obstacle() == Obstacle::None)
             && node.state() != NodeState::Down
             && node.silent_since().is_none();
         match node.availability() {

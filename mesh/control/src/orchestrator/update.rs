@@ -22,19 +22,20 @@ use std::time::Duration;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     FailureAction, PortConfig, Predefined, Service, ServiceSpec, Task, TaskSpec, TaskState,
-    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, constraint,
+    UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, constraint, dirty,
 };
 
-use super::canaries::{ROLLED_BACK, Track};
-use super::dirty;
+use super::canaries::Track;
 use super::restart::ended_by_itself;
 use super::service_pass::{Entry, ServicePass};
 use super::service_slots::MISFIT;
 use super::slot_key::{SlotKey, SlotState};
 use super::task::{Fate, Fit, is_stopped, is_wanted, new_task};
 use super::update_pace::watch_period;
+use crate::features;
 use crate::id::Id;
-use crate::{features, networks, ports, secrets};
+use crate::ipam::ports;
+use crate::writes::{networks, secrets};
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Continues the service's update, or begins one if slots are out of date.
@@ -182,7 +183,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             UpdateState::RollbackStarted => UpdateState::RollbackPaused,
             _ => UpdateState::Paused,
         };
-        self.set_status(UpdateStatus { state: state.into(), message, ..status });
+        self.set_status(UpdateStatus { state: state.into(), message, reason: 0, ..status });
     }
 
     /// Restores the previous spec with its ports and networks. Returns whether that was possible.
@@ -222,7 +223,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     pub(super) fn complete(&mut self) {
         let status = self.status();
         let (state, message) = match status.state() {
-            _ if status.message.starts_with(ROLLED_BACK) => {
+            _ if status.has_canary_failed() => {
                 (UpdateState::RollbackCompleted, status.message.as_str())
             }
             UpdateState::RollbackStarted => (UpdateState::RollbackCompleted, "rollback completed"),
@@ -364,7 +365,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
 
 /// Whether two specs need the same of a node, but for its ports.
 fn need_alike(one: &TaskSpec, other: &TaskSpec) -> bool {
-    let mounts = |spec: &TaskSpec| spec.container.as_ref().map(|it| it.mounts.clone());
+    let mounts = |spec: &TaskSpec| spec.clone().normalized().container.map(|it| it.mounts);
     (&one.placement, &one.resources) == (&other.placement, &other.resources)
         && mounts(one) == mounts(other)
 }

@@ -18,9 +18,8 @@
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{FailureAction, Task, UpdateConfig, UpdateOrder, UpdateState};
+use shoal_api::{FailureAction, Task, UpdateConfig, UpdateOrder, UpdateState, dirty};
 
-use super::dirty;
 use super::restart::OLD_TASK_TIMEOUT;
 use super::service_pass::{ServicePass, created};
 use super::slot_key::{SlotKey, SlotState};

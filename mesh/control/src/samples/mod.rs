@@ -17,9 +17,9 @@ use shoal_api::{
 };
 
 pub use self::summary::{scrape_targets, summarize};
-use crate::autoscaler::{self, SAMPLE_LIFETIME};
-use crate::canary;
 use crate::id::{Hasher, Id};
+use crate::reconcilers::autoscaler::{self, SAMPLE_LIFETIME};
+use crate::reconcilers::canary;
 use crate::store::Store;
 
 /// Between a node's samples: while somebody watches, while decisions depend on them, and otherwise.

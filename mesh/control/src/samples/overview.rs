@@ -128,7 +128,7 @@ impl<'a> View<'a> {
             let is_updating =
                 service.update_status.as_ref().is_some_and(|it| it.state().is_unfinished());
             let spec = service.spec.as_ref().and_then(|spec| spec.task.as_ref());
-            for task in self.store.tasks_of_service(&service.id) {
+            for task in self.store.tasks_and_forwarders(&service.id) {
                 let node = self.nodes.get_mut(task.node_id.as_str());
                 // A replaced task of a node that is down stays in the store for a long time.
                 let is_given_up = task.desired_state() > TaskState::Complete
@@ -140,6 +140,7 @@ impl<'a> View<'a> {
                 let report = node.as_ref().and_then(|node| node.report);
                 let usage = report.and_then(|it| it.tasks.get(&Id::of(&task.id))).map(|(_, it)| it);
                 let is_outdated = is_updating
+                    && !task.is_forwarder()
                     && task.spec_version != service.spec_version
                     && task.spec.as_ref() != spec;
                 let row = Row { task, usage, is_outdated };
@@ -171,6 +172,7 @@ impl<'a> View<'a> {
         let count = |all: usize| u32::try_from(all).unwrap_or(u32::MAX);
         let is_degraded = |it: &&OfService<'_>| {
             !it.service.mode().is_job() && it.status.running_tasks < it.status.desired_tasks
+                || it.status.backends.is_some_and(|it| it.ready < it.total)
         };
         let nodes = || self.nodes.values();
         ClusterCounts {
@@ -226,6 +228,8 @@ impl<'a> View<'a> {
             image: image(spec),
             ports: service.ports.clone(),
             running_tasks: row.status.running_tasks,
+            crash_loop_at_ns: row.status.crash_loop_at_ns,
+            backends: row.status.backends,
             desired_tasks: row.status.desired_tasks,
             usage: row.usage,
             ingress: Some(ingress(row.ingress)),
@@ -301,7 +305,7 @@ impl<'a> View<'a> {
         let node_name = node.map_or("", Node::hostname).to_owned();
         TaskOverview {
             id: task.id.clone(),
-            name: match task.per_node && node.is_some() {
+            name: match task.per_node && !task.is_forwarder() && node.is_some() {
                 true => format!("{}.{node_name}", task.service_name),
                 false => task.name(),
             },
@@ -323,9 +327,10 @@ impl<'a> View<'a> {
 
 fn by_name(a: &Row<'_>, b: &Row<'_>) -> Ordering {
     let (a, b) = (a.task, b.task);
-    (&a.service_name, a.slot, a.spec_version, &a.id).cmp(&(
+    (&a.service_name, a.slot, a.external_backend(), a.spec_version, &a.id).cmp(&(
         &b.service_name,
         b.slot,
+        b.external_backend(),
         b.spec_version,
         &b.id,
     ))

@@ -42,7 +42,10 @@ pub fn summarize(store: &Store, now: Timestamp) -> SummaryResponse {
         summary.nodes.insert((*word).to_owned(), count as u64);
     }
     let (mut pending, mut starting, mut running) = (0, 0, 0);
-    for task in store.tasks().filter(|task| task.desired_state() <= TaskState::Complete) {
+    for task in store
+        .tasks()
+        .filter(|task| task.desired_state() <= TaskState::Complete && !task.is_forwarder())
+    {
         match task.state() {
             TaskState::New | TaskState::Pending => pending += 1,
             TaskState::Running => running += 1,
@@ -53,10 +56,10 @@ pub fn summarize(store: &Store, now: Timestamp) -> SummaryResponse {
     summary.tasks = tasks.map(|(word, count)| (word.to_owned(), count)).into();
 
     let has_failed = |task: &Task| {
-        let at = Timestamp(task.meta.as_ref().map_or(0, |meta| meta.updated_at_ns));
-        matches!(task.state(), TaskState::Failed | TaskState::Rejected)
-            && now.since(at) < FAILURE_WINDOW
+        task.failed_at_ns().is_some_and(|at| now.since(Timestamp(at)) < FAILURE_WINDOW)
     };
+    let is_pending =
+        |it: &Task| it.state() <= TaskState::Pending && it.desired_state() <= TaskState::Complete;
     let services: Vec<&Service> =
         store.services().filter(|it| !it.pending_delete).map(|it| &**it).collect();
     for (service, status) in services.iter().zip(service_statuses(store, services.iter().copied()))
@@ -65,6 +68,10 @@ pub fn summarize(store: &Store, now: Timestamp) -> SummaryResponse {
             name: service.name().to_owned(),
             mode: service.mode().into(),
             running_tasks: status.running_tasks,
+            pending_tasks: store.tasks_of_service(&service.id).filter(|it| is_pending(it)).count()
+                as u64,
+            job: service.schedule().and(service.job_status),
+            backends: status.backends,
             desired_tasks: status.desired_tasks,
             failed_tasks: store.tasks_of_service(&service.id).filter(|it| has_failed(it)).count()
                 as u64,

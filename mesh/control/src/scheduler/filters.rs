@@ -15,7 +15,7 @@ use shoal_api::{
 };
 
 use super::node_set::{HostPort, NodeInfo, host_port, is_active};
-use crate::ports::DYNAMIC_PORTS;
+use crate::ipam::ports::DYNAMIC_PORTS;
 use crate::store::Store;
 
 /// All filters, in the order in which they are applied, which is that of their numbers.
@@ -54,7 +54,7 @@ pub(super) struct Needs {
     /// Only a Docker Engine has its log driver. Volume plugins come and go, so a node that lacks
     /// one rejects the task instead.
     needs_engine: bool,
-    /// The image is a directory of the host, which needs no Docker Engine.
+    /// The image is a directory of the host, or there is none: it needs no Docker Engine.
     from_directory: bool,
     needs_wireguard: bool,
     feature_level: u32,
@@ -86,6 +86,8 @@ fn other_track(store: &Store, service: &Service, task: &Task) -> BTreeMap<String
 impl Needs {
     /// * `service` - the task's service, if it still exists.
     pub(super) fn of(store: &Store, task: &Task, service: Option<&Service>) -> Self {
+        // Its orchestrator has applied the constraints, and it is no replica.
+        let service = service.filter(|_| !task.is_forwarder());
         let spec = task.spec.as_ref();
         let present =
             service.and_then(|service| service.spec.as_ref()).and_then(|it| it.task.as_ref());
@@ -121,9 +123,10 @@ impl Needs {
             needs_engine: spec
                 .and_then(|spec| spec.log_driver.as_ref())
                 .is_some_and(|driver| !NATIVE_LOG_DRIVERS.contains(&driver.name.as_str())),
-            from_directory: spec
-                .and_then(|spec| spec.container.as_ref())
-                .is_some_and(|container| container.image.starts_with("rootfs:/")),
+            from_directory: task.is_forwarder()
+                || spec
+                    .and_then(|spec| spec.container.as_ref())
+                    .is_some_and(|container| container.image.starts_with("rootfs:/")),
             needs_wireguard: task.needs_wireguard(),
             feature_level: spec
                 .map_or(0, |spec| spec.node_level())

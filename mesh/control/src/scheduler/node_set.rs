@@ -427,7 +427,10 @@ impl Services {
 
 /// Whether the task uses something of its node.
 fn has_share(task: &Task) -> bool {
-    task.state() >= TaskState::Assigned && !task.state().is_terminal() && !task.node_id.is_empty()
+    task.state() >= TaskState::Assigned
+        && !task.state().is_terminal()
+        && !task.node_id.is_empty()
+        && !task.is_forwarder()
 }
 
 /// Whether the task is meant to run, or to complete.

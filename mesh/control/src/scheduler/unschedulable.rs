@@ -190,8 +190,8 @@ mod tests {
             0,
             [1, 2, 1],
             [0; 6],
-            "no suitable node (disk read-only on 2 nodes; disk full on 1 node; \
-             no Docker Engine answers on 1 node)",
+            "no suitable node (disk read-only on 2 nodes; disk full on 1 node; no Docker Engine \
+             responds on 1 node)",
         );
         check(
             1,

@@ -168,8 +168,8 @@ fn reason(store: &Store, home: &Home, excluded: Option<(Id, Filter)>) -> Option<
         Home::Split([(first, here), (second, there)]) => {
             let (here, there) = (name(here), name(there));
             format!(
-                "waits for volumes {first} on node {here} and {second} on node {there}: bring \
-                 them together with `shoal volume move {second} {here}`"
+                "waits for volumes {first} on node {here} and {second} on node {there}: colocate \
+                 them with `shoal volume move {second} {here}`"
             )
         }
         Home::On { volume, nodes } => {
@@ -186,7 +186,7 @@ fn advice(node: &Node, volume: &str) -> String {
     let moving = format!("run `shoal volume move {volume} NODE`");
     match node.availability() {
         _ if node.state() != NodeState::Ready => format!(
-            ", which is not Ready: bring it back, or start without the data with `shoal volume \
+            ", which is not Ready: recover it, or start without the data with `shoal volume \
              abandon {volume}`"
         ),
         NodeAvailability::Drain => format!(", which is drained: activate it, or {moving}"),

@@ -3,11 +3,11 @@
 //! Only a change of the tasks starts a new update, and only the user resumes a paused one. Either
 //! way, a rollback still leads to the tasks from before the unfinished update.
 
+use shoal_api::dirty::{same_nodes, same_tasks};
 use shoal_api::time::Timestamp;
 use shoal_api::{Service, ServiceSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus};
 
 use super::rollback_target::with_edit;
-use crate::orchestrator::dirty::{same_nodes, same_tasks};
 use crate::refusal::Refusal;
 
 /// A service's update status and previous spec.
@@ -86,6 +86,7 @@ impl<'a> Unfinished<'a> {
             started_at_ns: now.nanos(),
             slots: 0,
             failed: 0,
+            reason: 0,
             ..*self.status
         }
     }

@@ -42,7 +42,7 @@ pub enum Conflict {
         holder: String,
     },
     /// A task's state or desired state would go back.
-    #[error("task {id} would go from {which} {from} back to {to}")]
+    #[error("task {id} would regress from {which} {from} to {to}")]
     StateBack {
         id: String,
         /// `state` or `desired state`.
@@ -69,7 +69,7 @@ pub enum Conflict {
     },
     /// The change has no object or no id. A batch of a newer release never gets this far: managers
     /// refuse to decode it.
-    #[error("a change names no object that this release knows")]
+    #[error("a change has an object type that is unknown to this release")]
     Unknown,
 }
 
@@ -90,11 +90,15 @@ impl Store {
     pub fn take_in(&mut self, index: u64, batch: Batch) -> Result<Vec<Written>, Conflict> {
         debug_assert_eq!(self.staged_len(), 0, "a draft is never applied to");
         let level = batch.manager_level();
+        let Batch { now_ns, rewound_from_ns, .. } = batch;
         match self.stage_batch(index, batch) {
             Ok(written) => {
                 self.settle();
                 self.index = index;
                 self.required_level = self.required_level.max(level);
+                if rewound_from_ns > now_ns {
+                    self.rewind(rewound_from_ns, now_ns);
+                }
                 Ok(written)
             }
             Err(conflict) => {

@@ -12,6 +12,7 @@
 
 mod apply;
 mod claims;
+pub(crate) mod rewind;
 mod stored;
 mod table;
 mod volumes;
@@ -158,8 +159,25 @@ impl Store {
         self.tasks.len()
     }
 
-    /// The tasks of a service, also old ones, by slot and id.
+    /// The tasks of a service, also old ones, by slot and id. Forwarders are not among them.
     pub fn tasks_of_service<'a>(
+        &'a self,
+        service_id: &str,
+    ) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        self.tasks_and_forwarders(service_id).filter(|task| !task.is_forwarder())
+    }
+
+    /// The forwarders of a service's external backends, by id.
+    pub fn forwarders<'a>(
+        &'a self,
+        service_id: &str,
+    ) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
+        let unnumbered = self.tasks_and_forwarders(service_id).take_while(|task| task.slot == 0);
+        unnumbered.filter(|task| task.is_forwarder())
+    }
+
+    /// Both.
+    pub fn tasks_and_forwarders<'a>(
         &'a self,
         service_id: &str,
     ) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
@@ -176,7 +194,7 @@ impl Store {
     ) -> impl Iterator<Item = &'a Arc<Task>> + use<'a> {
         let service = Id::of(service_id);
         let keys = self.by_slot.range((service, slot, Id::default()), (service, slot, Id::NONE));
-        keys.filter_map(|((_, _, id), ())| self.tasks.get(id))
+        keys.filter_map(|((_, _, id), ())| self.tasks.get(id)).filter(|task| !task.is_forwarder())
     }
 
     /// The tasks assigned to a node, also old ones, by service and id.
@@ -199,7 +217,7 @@ impl Store {
         let (node, service) = (Id::of(node_id), Id::of(service_id));
         let first = (node, service, Id::default());
         let keys = self.by_node.range(first, (node, service, Id::NONE));
-        keys.filter_map(|((_, _, id), ())| self.tasks.get(id))
+        keys.filter_map(|((_, _, id), ())| self.tasks.get(id)).filter(|task| !task.is_forwarder())
     }
 
     /// The network with that id.

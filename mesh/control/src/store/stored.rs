@@ -142,6 +142,6 @@ impl Written {
             Some(_) => (object(&self.new), object(&self.old)),
             None => (object(&self.old), None),
         };
-        Event { action: self.action().into(), object, old }
+        Event { action: self.action().into(), object, old, user: String::new() }
     }
 }

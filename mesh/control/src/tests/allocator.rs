@@ -11,7 +11,7 @@ use shoal_api::{TaskState, UpdateClusterRequest, UpdateClusterWrite};
 
 use super::{Bed, beat, restart_after, spec};
 use crate::Control;
-use crate::allocator::GROWTH_ADVICE;
+use crate::ipam::allocator::GROWTH_ADVICE;
 
 fn addresses(bed: &Bed, name: &str) -> Vec<String> {
     let tasks = bed.live(name).into_iter();

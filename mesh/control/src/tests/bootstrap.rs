@@ -91,7 +91,7 @@ fn a_wrong_founding_founds_nothing() {
     );
     check_refused(
         |founding| founding.unlock_key = "SWMKEY-1-x".into(),
-        "an unlock key goes with autolock, and autolock with an unlock key",
+        "autolock and the unlock key must be set together",
     );
 }
 

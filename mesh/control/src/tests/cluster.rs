@@ -151,7 +151,7 @@ fn a_rotated_token_lets_nobody_in_and_the_other_one_still_does() {
     bed.write(write::Write::Join(node_request("n3", NodeRole::Manager))).unwrap();
     // Without a secret no new token can be made.
     let write = update(&bed, |write, _| request(write).rotate_manager_token = true);
-    let text = "the request is empty or of a newer release";
+    let text = "the request is empty or from a newer release: upgrade the leader";
     bed.check_refused(write, RefusalKind::InvalidArgument, text);
 }
 
@@ -169,7 +169,7 @@ fn the_unlock_key_is_there_while_autolock_is_on() {
     let text = "cannot rotate because autolock is not turned on";
     bed.check_refused(rotated_off, RefusalKind::FailedPrecondition, text);
     let keyless = with_key(&bed, "", false, true);
-    let text = "the request is empty or of a newer release";
+    let text = "the request is empty or from a newer release: upgrade the leader";
     bed.check_refused(keyless, RefusalKind::InvalidArgument, text);
     for (key, rotates, autolock, expected) in [
         ("a", false, true, "a"),
@@ -282,7 +282,7 @@ fn a_spec_that_forgets_the_roll_overs_does_not_swallow_the_next_one() {
 #[test]
 fn a_roll_over_needs_a_root_that_is_whole_new_and_signed_by_the_present_one() {
     let mut bed = Bed::new(1);
-    let empty = "the request is empty or of a newer release";
+    let empty = "the request is empty or from a newer release: upgrade the leader";
     let check = |bed: &mut Bed, kind, text, edit: fn(&mut UpdateClusterWrite)| {
         let write = update(bed, |write, spec| {
             rotate(write, spec, NEXT);
@@ -304,7 +304,7 @@ fn a_roll_over_needs_a_root_that_is_whole_new_and_signed_by_the_present_one() {
         rotate(write, &mut ClusterSpec::default(), NEXT);
         request(write).root = Some(SigningCa::default());
     });
-    let text = "a new root CA takes a rotation: raise force_rotate with it";
+    let text = "a new root CA requires a rotation: increment force_rotate";
     bed.check_refused(write, wrong, text);
 }
 

@@ -144,7 +144,11 @@ fn what_grows_with_removed_nodes_is_not_written_with_tasks() {
     let until = u64::MAX;
     cluster.removed_nodes = (0..REMOVED).map(|node| (format!("{node:025}"), until)).collect();
     let size = cluster.encoded_len();
-    let batch = shoal_api::Batch { changes: vec![cluster.put()], now_ns: bed.now.nanos() };
+    let batch = shoal_api::Batch {
+        changes: vec![cluster.put()],
+        now_ns: bed.now.nanos(),
+        ..<_>::default()
+    };
     bed.store.apply(bed.store.index() + 1, &batch).unwrap();
     bed.create(spec("web", 20, &[(8080, 80)])).unwrap();
     bed.run_all("web");

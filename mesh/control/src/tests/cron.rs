@@ -293,3 +293,17 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn only_a_large_step_back_of_the_clock_repeats_runs() {
+    for (hours_back, hours_to_next) in [(2, 3), (3, 1), (9_000, 1)] {
+        let mut bed = hourly(ScheduleOverlap::Skip, job(1, 1));
+        bed.now = MARCH_29 - HOUR * hours_back;
+        let (now_ns, rewound_from_ns) = (bed.now.nanos(), MARCH_29.nanos());
+        let batch = shoal_api::Batch { now_ns, rewound_from_ns, ..<_>::default() };
+        bed.store.apply(bed.store.index() + 1, &batch).unwrap();
+        new_leader(&mut bed);
+        assert_eq!(Timestamp(status(&bed).next_run_at_ns), bed.now + HOUR * hours_to_next);
+        assert_eq!(runs(&bed), (0, 0));
+    }
+}

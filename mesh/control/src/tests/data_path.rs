@@ -112,7 +112,7 @@ fn a_host_that_was_set_up_anew_keeps_its_address_when_its_former_node_is_removed
 fn two_that_have_one_address_since_a_former_release_keep_it_while_they_are_up() {
     let mut bed = Bed::new(3);
     let twin = Node { data_path_addr: ADDR.into(), ..bed.node("n3") };
-    let batch = Batch { changes: vec![twin.put()], now_ns: bed.now.nanos() };
+    let batch = Batch { changes: vec![twin.put()], now_ns: bed.now.nanos(), ..Batch::default() };
     bed.store.apply(bed.store.index() + 1, &batch).unwrap();
     for node in ["n2", "n3"] {
         assert_eq!(bed.step(vec![opened(node, ADDR)]).closed, []);

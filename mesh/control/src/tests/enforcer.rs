@@ -6,7 +6,7 @@ use shoal_api::{NodeAvailability, Service, Task, TaskState, UpdateState, UpdateS
 use super::scheduler_model::{CPU, Requirements, Rig, node, service};
 use super::{Bed, spec};
 use crate::draft::{BATCH_OBJECTS, Draft};
-use crate::enforcer::{CONSTRAINTS, Enforcer, RESOURCES};
+use crate::reconcilers::enforcer::{CONSTRAINTS, Enforcer, RESOURCES};
 use crate::role::{Role, StepContext};
 
 /// A store with an enforcer, whose tasks the scheduler placed.

@@ -121,11 +121,19 @@ fn an_old_worker_blocks_no_ban_and_is_reported_while_it_ignores_one() {
     let mut bed = Bed::new(2);
     bed.upgrade("n1");
     let banned = || vec!["203.0.113.7".to_owned()];
-    bed.write(Write::UpdateDenyList(UpdateDenyListRequest { add: banned(), remove: vec![] }))
-        .unwrap();
+    bed.write(Write::UpdateDenyList(UpdateDenyListRequest {
+        list: String::new(),
+        add: banned(),
+        remove: vec![],
+    }))
+    .unwrap();
     assert_eq!(skew(&bed), ["", "its release ignores --deny-from: upgrade or remove the node"]);
-    bed.write(Write::UpdateDenyList(UpdateDenyListRequest { add: vec![], remove: banned() }))
-        .unwrap();
+    bed.write(Write::UpdateDenyList(UpdateDenyListRequest {
+        list: String::new(),
+        add: vec![],
+        remove: banned(),
+    }))
+    .unwrap();
     assert_eq!(skew(&bed), ["", ""]);
     assert!(bed.set_role("n2", NodeRole::Manager).is_err(), "the log still has the ban");
 

@@ -28,7 +28,11 @@ fn create(name: &str, ips: &str, constraints: &str) -> Write {
 }
 
 fn deny(add: &str, remove: &str) -> Write {
-    Write::UpdateDenyList(UpdateDenyListRequest { add: texts(add), remove: texts(remove) })
+    Write::UpdateDenyList(UpdateDenyListRequest {
+        list: String::new(),
+        add: texts(add),
+        remove: texts(remove),
+    })
 }
 
 fn refusal(bed: &mut Bed, write: Write) -> String {
@@ -63,10 +67,10 @@ fn a_floating_ip_is_unique_and_stays_while_a_service_publishes_on_it() {
         ("front", "192.0.2.81", "address front already exists"),
         ("b", "2001:db8::80", "is already an IP of address front"),
         ("b", "10.88.0.2", "is already the address of node"),
-        ("b", "192.0.2.81 192.0.2.81", "it is given twice"),
+        ("b", "192.0.2.81 192.0.2.81", "it is a duplicate"),
         ("b", "192.0.2.81/24", "without a prefix"),
         ("b", "127.0.0.1", "it is a loopback address"),
-        ("b", "224.0.0.18", "it is no unicast address"),
+        ("b", "224.0.0.18", "it is not a unicast address"),
         ("b", "", "needs at least one IP"),
     ] {
         let said = refusal(&mut bed, create(name, ips, ""));
@@ -96,6 +100,32 @@ fn nodes_learn_when_another_begins_to_meet_the_constraints_of_an_address() {
     assert_eq!(eligible(&mut bed), Some(vec![]));
     bed.update_node("n2", |spec| drop(spec.labels.insert("edge".into(), "yes".into())));
     assert_eq!(eligible(&mut bed), Some(vec![bed.node("n2").number]));
+}
+
+#[test]
+fn a_network_is_denied_while_any_named_list_has_it() {
+    let mut bed = Bed::upgraded(1);
+    let named = |list: &str, add, remove| match deny(add, remove) {
+        Write::UpdateDenyList(it) => {
+            Write::UpdateDenyList(UpdateDenyListRequest { list: list.into(), ..it })
+        }
+        other => other,
+    };
+    let counts =
+        |bed: &Bed| Vec::from_iter(bed.store.deny_lists().map(|it| (it.count(), it.lists.len())));
+    let ip = "192.0.2.1";
+    bed.write(deny(ip, "")).unwrap();
+    bed.write(named("drop", ip, "")).unwrap();
+    assert_eq!(counts(&bed), [(1, 2)]);
+    bed.write(named("drop", "", ip)).unwrap();
+    assert_eq!(counts(&bed), [(1, 0)], "it has the form that older releases read");
+    for number in 0..32 {
+        bed.write(named(&format!("list{number}"), ip, "")).unwrap();
+    }
+    assert!(refusal(&mut bed, named("more", ip, "")).contains("named deny lists"));
+    assert!(refusal(&mut bed, named("a b", ip, "")).contains("invalid deny list name"));
+    bed.write(deny("", ip)).unwrap();
+    assert_eq!(counts(&bed), []);
 }
 
 #[test]

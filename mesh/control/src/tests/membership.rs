@@ -186,8 +186,8 @@ fn an_expired_certificate_is_renewed_only_where_it_is_the_nodes_last_one() {
         let renew = RenewWrite { node_id: "n2".into(), expired: true, ..RenewWrite::default() };
         write::Write::Renew(renew)
     };
-    let text = "node n2 was given a newer certificate than the expired one that is shown for it: \
-                wait until that has expired, too, or join again as a new node";
+    let text = "node n2 presents an expired certificate, but a newer one was issued: wait until \
+         that expires, or rejoin as a new node";
     bed.check_refused(renew(), RefusalKind::PermissionDenied, text);
     let not_after = Timestamp(bed.node("n2").certificate.unwrap().not_after_ns);
     bed.now = not_after;
@@ -210,7 +210,7 @@ fn a_worker_that_cannot_be_reached_is_not_promoted() {
     let mut bed = Bed::new(1);
     bed.write(with("n2", |request| request.addr.clear())).unwrap();
     let write = bed.node_update("n2", |spec| spec.set_role(NodeRole::Manager));
-    let text = "node n2 has not told its address yet: promote it when it is ready";
+    let text = "node n2 has not reported its address yet: promote it when it is ready";
     bed.check_refused(write, RefusalKind::FailedPrecondition, text);
     // Its session says where it is reached.
     let request = shoal_api::SessionRequest {

@@ -14,6 +14,7 @@ mod dispatcher;
 mod drain;
 mod enforcer;
 mod features;
+mod forwarders;
 mod global;
 mod ingress;
 mod jobs;

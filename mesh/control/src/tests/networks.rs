@@ -12,7 +12,7 @@ use shoal_api::{
 };
 
 use super::{Bed, session, spec};
-use crate::networks::local_subnet6;
+use crate::writes::networks::local_subnet6;
 use crate::{Input, Refusal, RefusalKind, WriteAnswer};
 
 fn network(name: &str) -> NetworkSpec {
@@ -162,8 +162,8 @@ fn the_ipv6_gateway_goes_with_the_ipv4_one() {
         gateway6: gateway6.into(),
         ..network("back")
     };
-    let text = "ipam configuration: invalid gateway fd00:1::1: on this network it goes with \
-                10.1.0.9, and is fd00:1::a01:9";
+    let text = "ipam configuration: invalid gateway fd00:1::1: on this network it is derived from \
+                10.1.0.9 and must be fd00:1::a01:9";
     bed.check_refused(creation(spec("fd00:1::1")), RefusalKind::InvalidArgument, text);
     bed.write(creation(spec("fd00:1::10.1.0.9"))).unwrap();
     let network = bed.store.network_named("back").unwrap();
@@ -305,11 +305,12 @@ fn a_service_is_on_networks_that_are_there_and_can_be_told_apart() {
     let text = "Service cannot be explicitly attached to the ingress network \"ingress\"";
     check(&mut bed, &["ingress"], RefusalKind::InvalidArgument, text);
     let id = bed.store.network_named("back").unwrap().id.clone();
-    let text = format!("network {id} is given twice");
+    let text = format!("network {id} is specified more than once");
     check(&mut bed, &["back", &id], RefusalKind::InvalidArgument, &text);
     let same = NetworkSpec { subnet: "10.0.1.0/24".into(), ..network("same") };
     bed.write(creation(same)).expect("another network may have the subnet");
-    let text = "networks same and back have addresses in common: a service can be on one of them";
+    let text = "networks same and back have overlapping subnets: a service can be on only one of \
+         them";
     check(&mut bed, &["back", "same"], RefusalKind::InvalidArgument, text);
 }
 
@@ -446,7 +447,11 @@ fn a_container_is_refused_by_a_full_network_until_a_task_there_ends() {
     connect(&mut bed, "n2", &ids[0], &["small", "open"]).expect("it keeps its address");
     let task = Task::clone(bed.store.task(&ids[1]).unwrap());
     bed.report(&task, TaskState::Complete);
-    attach(&mut bed, "n2", &["small"]).expect("an address is about to be free");
+    let next = attach(&mut bed, "n2", &["small"]).expect("an address is about to be free");
+    let refused = attach(&mut bed, "n2", &["small"]).expect_err("another container waits for it");
+    assert_eq!(refused.to_string(), full);
+    bed.pass(Duration::from_secs(2));
+    assert_eq!(bed.store.task(&next).unwrap().attachments[0].address, task.attachments[0].address);
 }
 
 #[test]

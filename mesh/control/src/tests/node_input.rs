@@ -78,7 +78,12 @@ fn an_attached_task_that_an_older_release_stored_brings_no_secret() {
     let greedy = on_open(reading_files(&mut bed));
     let task = attach(&mut bed, "n2", request(on_open(ContainerSpec::default()))).unwrap();
     let changes = vec![Task { spec: Some(greedy.into()), ..task }.put()];
-    bed.store.apply(bed.store.index() + 1, &Batch { changes, now_ns: bed.now.nanos() }).unwrap();
+    bed.store
+        .apply(
+            bed.store.index() + 1,
+            &Batch { changes, now_ns: bed.now.nanos(), ..Batch::default() },
+        )
+        .unwrap();
     bed.open("n2");
     assert_eq!(files_sent(&bed), 0);
 }

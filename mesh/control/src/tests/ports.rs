@@ -4,7 +4,8 @@ use shoal_api::assignment_change::Item;
 use shoal_api::{Affinity, PortConfig, PublishMode, ServiceSpec, write};
 
 use super::{Bed, spec};
-use crate::{RefusalKind, ports};
+use crate::RefusalKind;
+use crate::ipam::ports;
 
 fn host(name: &str, published: u32) -> ServiceSpec {
     let mut spec = spec(name, 1, &[(published, 80)]);
@@ -109,7 +110,7 @@ fn the_search_begins_anew_at_the_end_of_the_range() {
     let mut store = bed.store.clone();
     let mut cluster = bed.cluster();
     cluster.last.as_mut().unwrap().port = *ports::DYNAMIC_PORTS.end();
-    let batch = shoal_api::Batch { changes: vec![cluster.put()], now_ns: 0 };
+    let batch = shoal_api::Batch { changes: vec![cluster.put()], now_ns: 0, ..<_>::default() };
     store.apply(store.index() + 1, &batch).unwrap();
     let wish = PortConfig { target_port: 80, ..PortConfig::default() };
     let chosen = ports::choose(&store, "", &[wish], &[]).unwrap();

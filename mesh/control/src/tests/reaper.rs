@@ -10,7 +10,7 @@ use shoal_api::{NodeState, TaskState};
 use super::{Bed, restart_after, spec};
 use crate::Input;
 use crate::draft::Draft;
-use crate::reaper::Reaper;
+use crate::reconcilers::reaper::Reaper;
 use crate::role::{Role, StepContext};
 
 /// Tasks and services that a new reaper, which looks at everything, would still remove.

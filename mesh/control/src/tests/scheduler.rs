@@ -83,7 +83,7 @@ fn a_node_that_cannot_run_tasks_gets_none_until_it_can() {
     let mut image = spec("image", 1, &[]);
     image.task.as_mut().unwrap().container.as_mut().unwrap().image = "nginx".into();
     bed.create(image).unwrap();
-    let err = "no suitable node (disk full on 1 node; no Docker Engine answers on 1 node)";
+    let err = "no suitable node (disk full on 1 node; no Docker Engine responds on 1 node)";
     assert_eq!(bed.live("image")[0].status.as_ref().unwrap().err, err);
     bed.create(spec("directory", 1, &[])).unwrap();
     assert_eq!(bed.live("directory")[0].node_id, "n2", "a directory needs no engine");
@@ -177,7 +177,7 @@ fn a_task_that_fits_nowhere_says_which_filters_how_many_nodes_failed() {
     check_second(&["b", "a", ""], &in_a, ("n2", err));
     let arm = Requirements { arch: "arm64", ..Requirements::default() };
     let err = "no suitable node (unsupported platform on 2 nodes); \
-               no node has a platform of the image (/arm64): they have linux/x86_64";
+               no node has a platform of the image (/arm64): available values are linux/x86_64";
     check_second(&["a", "b"], &arm, ("", err));
 }
 
@@ -326,7 +326,7 @@ fn a_changed_placement_counts_for_what_waits() {
     ));
     rig.add_tasks("web", &[""]);
     let err = "no suitable node (scheduling constraints not satisfied on 2 nodes); \
-               no node meets node.id==n9: they have n1, n2";
+               no node meets node.id==n9: available values are n1, n2";
     assert_eq!(rig.err("t00001"), err);
     rig.put_service(service(
         "web",

@@ -224,7 +224,7 @@ fn a_snapshot_has_the_data_and_an_event_has_not() {
     assert_eq!(restored, bed.store);
     assert_eq!(restored.file(FileKind::Secret, &id).unwrap().data, DATA);
     let removal = shoal_api::Secret::clone(restored.secret(&id).unwrap()).remove();
-    let batch = shoal_api::Batch { changes: vec![removal], now_ns: 1 };
+    let batch = shoal_api::Batch { changes: vec![removal], now_ns: 1, ..<_>::default() };
     let mut store = restored;
     let events = store.apply(store.index() + 1, &batch).unwrap();
     let event = events[0].event();

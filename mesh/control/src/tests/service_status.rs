@@ -11,7 +11,7 @@ use crate::service_statuses;
 fn counts(bed: &Bed, name: &str) -> (u64, u64, u64) {
     let service: Service = bed.service(name);
     let statuses = service_statuses(&bed.store, [&service]);
-    let [ServiceStatus { service_id, running_tasks, desired_tasks, completed_tasks }] =
+    let [ServiceStatus { service_id, running_tasks, desired_tasks, completed_tasks, .. }] =
         &statuses[..]
     else {
         panic!("one status for one service, not {statuses:?}")
@@ -74,7 +74,7 @@ fn a_job_counts_the_tasks_of_its_present_run() {
         task("d", 2, TaskState::Failed),
     ];
     let changes = changes.map(shoal_api::Task::put).to_vec();
-    let batch = shoal_api::Batch { changes, now_ns: 0 };
+    let batch = shoal_api::Batch { changes, now_ns: 0, ..<_>::default() };
     store.apply(store.index() + 1, &batch).unwrap();
     let status = service_statuses(&store, [&service(2)]).remove(0);
     let counted = (status.running_tasks, status.desired_tasks, status.completed_tasks);

@@ -185,7 +185,7 @@ fn a_node_that_says_too_much_does_not_fill_the_log() {
     let session_id = "wordy".to_owned();
     let step = bed.step(vec![Input::SessionOpened { session_id, caller: "n1".into(), request }]);
     let text = step.closed[0].1.to_string();
-    assert_eq!(text, "node description is 1048580 bytes long, the most is 16384");
+    assert_eq!(text, "node description is 1048580 bytes long, which exceeds the limit of 16384");
     bed.create(spec("web", 1, &[])).unwrap();
     let task = bed.live("web").remove(0);
     let status = TaskStatus {

@@ -229,7 +229,7 @@ fn managers_that_hear_few_nodes_replace_nothing_and_then_slowly() {
     bed.live_through(5_000, &[], &workers);
     assert!(workers.iter().all(|node| bed.state(node) == NodeState::Unknown));
     assert!(
-        bed.log.iter().any(|line| line.starts_with("4 of 5 nodes are silent")),
+        bed.log.iter().any(|line| line.starts_with("4 of 5 nodes are missing heartbeats")),
         "{:?}",
         bed.log
     );
@@ -409,5 +409,5 @@ fn after_a_forced_recovery_tasks_on_lost_hosts_do_not_count_and_are_replaced_wit
     }
     assert_eq!((running(&bed), survivors.len(), bed.wanted("web").len()), (3, 3, 7));
     assert!(survivors.iter().all(|id| bed.wanted("web").contains(id)));
-    assert!(!bed.log.iter().any(|line| line.contains("cut off")), "{:?}", bed.log);
+    assert!(!bed.log.iter().any(|line| line.contains("partitioned")), "{:?}", bed.log);
 }

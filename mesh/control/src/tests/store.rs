@@ -9,7 +9,7 @@ use shoal_api::{
 use crate::{Conflict, Store};
 
 fn batch(changes: Vec<Change>) -> Batch {
-    Batch { changes, now_ns: 5 }
+    Batch { changes, now_ns: 5, ..Batch::default() }
 }
 
 fn task(id: &str, state: TaskState, address: &str) -> Task {
@@ -49,7 +49,7 @@ fn a_write_is_stamped_and_told() {
     let (mut store, running) = stored();
     let meta = Meta { version: 1, created_at_ns: 5, updated_at_ns: 5 };
     assert_eq!(running.meta, Some(meta));
-    let later = Batch { changes: vec![running.clone().put()], now_ns: 9 };
+    let later = Batch { changes: vec![running.clone().put()], now_ns: 9, ..Batch::default() };
     let events = store.apply(4, &later).unwrap();
     assert_eq!(events[0].action(), EventAction::Update);
     let meta = Meta { version: 4, created_at_ns: 5, updated_at_ns: 9 };
@@ -80,7 +80,10 @@ fn a_stale_or_repeated_write_is_refused() {
         vec![running.clone().put(), running.put()],
         "Task t is changed twice in one batch",
     );
-    check_refused(vec![Change::default()], "a change names no object that this release knows");
+    check_refused(
+        vec![Change::default()],
+        "a change has an object type that is unknown to this release",
+    );
 }
 
 #[test]
@@ -88,7 +91,7 @@ fn a_task_goes_neither_back_nor_elsewhere() {
     let (_, running) = stored();
     let mut back = running.clone();
     back.status.as_mut().unwrap().set_state(TaskState::Starting);
-    check_refused(vec![back.put()], "task t would go from state running back to starting");
+    check_refused(vec![back.put()], "task t would regress from state running to starting");
     let moved = Task { node_id: "n2".into(), ..running };
     check_refused(vec![moved.put()], "task t would move from node n1 to \"n2\"");
 }
@@ -140,7 +143,10 @@ fn a_service_and_its_tasks_share_one_spec_also_from_the_wire() {
 fn an_id_that_no_key_can_hold_is_refused_whole() {
     let long = Node { id: "n".repeat(32), ..Node::default() };
     check_refused(vec![long.put()], "an id of 32 bytes is too long");
-    check_refused(vec![Node::default().put()], "a change names no object that this release knows");
+    check_refused(
+        vec![Node::default().put()],
+        "a change has an object type that is unknown to this release",
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use shoal_api::dirty::is_current;
 use shoal_api::features::Feature;
 use shoal_api::id::IdSource;
 use shoal_api::local_volume::{MOVE_LEASE, is_valid_name};
@@ -21,9 +22,8 @@ use super::location::{
 };
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
-use crate::enforcer::placement_fits;
-use crate::orchestrator::dirty::is_current;
 use crate::orchestrator::{is_stopped, is_wanted};
+use crate::reconcilers::enforcer::placement_fits;
 use crate::refusal::Refusal;
 use crate::store::Store;
 use crate::volume_refusal::VolumeRefusal;

@@ -9,9 +9,9 @@ use shoal_api::{Service, ServiceSpec, VolumeLocation, VolumeState};
 use super::home::{bound_slot, constraints, nodes_with};
 use super::location::{hostname, is_available, is_enabled, volumes_of_slot};
 use crate::draft::{Draft, Touched};
-use crate::enforcer::placement_fits;
 use crate::id::Id;
 use crate::log::LogLine;
+use crate::reconcilers::enforcer::placement_fits;
 use crate::store::Store;
 
 /// Slots whose volumes one write is checked for.
@@ -73,17 +73,21 @@ fn placement_warning(
     match nodes[..] {
         [] => Some(format!(
             "its constraints exclude {holders}, where volume {name} is, so its task starts without \
-             that data. `shoal volume move` takes a volume along"
+             that data. `shoal volume move` migrates a volume"
         )),
-        [node] if store.node(&node).is_some_and(|node| !placement_fits(service, node)) => Some(format!(
+        [node] if store.node(&node).is_some_and(|node| !placement_fits(service, node)) => {
+            Some(format!(
                 "its constraints exclude {}, but its task stays there with volume {name}, and a \
                  new one waits: change the constraints, or run `shoal volume move`",
                 hostname(store, &node)
-        )),
-        [node] => store.node(&node).filter(|node| !is_available(node)).map(|node| format!(
-            "volume {name} is on {}, which accepts no tasks now: a new task waits for that node",
-            node.hostname()
-        )),
+            ))
+        }
+        [node] => store.node(&node).filter(|node| !is_available(node)).map(|node| {
+            format!(
+                "volume {name} is on {}, which is unschedulable: a new task waits for that node",
+                node.hostname()
+            )
+        }),
         _ => Some(format!(
             "volume {name} exists on {}, and its task takes one of these copies: choose it with a \
              constraint",

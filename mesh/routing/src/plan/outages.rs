@@ -12,7 +12,7 @@ use shoal_datapath::abi::Peer;
 use super::{Plan, State};
 use crate::local_view::{Condition, LocalView, Reach};
 
-fn is_down(backend: &RouteBackend) -> bool {
+pub(super) fn is_down(backend: &RouteBackend) -> bool {
     backend.keeps_place && backend.state() == BackendState::Draining
 }
 
@@ -20,9 +20,13 @@ fn is_down(backend: &RouteBackend) -> bool {
 fn assigned_condition(backend: &RouteBackend) -> Option<Condition> {
     let was_never_ready = backend.not_ready && backend.state() == BackendState::Starting;
     match was_never_ready {
+        _ if backend.drained && !backend.external_backend.is_empty() && !backend.not_ready => {
+            Some(Condition::Standby)
+        }
+        _ if backend.drained => Some(Condition::Drained),
         true if backend.keeps_place || backend.canary => Some(Condition::Unproven),
         true => Some(Condition::NotReady),
-        false => backend.drained.then_some(Condition::Drained),
+        false => None,
     }
 }
 

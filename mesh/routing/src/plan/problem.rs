@@ -5,12 +5,12 @@
 pub enum Problem {
     /// The assignments say nothing of encryption, which was on.
     #[error(
-        "the leader does not know that traffic is encrypted, and this node sends nothing in the \
-         clear: upgrade the leader, or after a restore use \"shoal update --encrypt all\""
+        "the leader's state has encryption disabled, but this node enforces it: upgrade the \
+         leader, or after a restore use \"shoal update --encrypt all\""
     )]
     Encryption,
     /// The node has no number that the tables can hold, or no address.
-    #[error("node {number}: data-path address {address:?} cannot be used")]
+    #[error("node {number}: data-path address {address:?} is invalid")]
     Node {
         /// The node's number as given.
         number: u32,
@@ -26,7 +26,7 @@ pub enum Problem {
         name: String,
     },
     /// Protocol or port do not exist.
-    #[error("service {name:?}: port {published} to {target} (protocol {protocol}) cannot be used")]
+    #[error("service {name:?}: port {published} to {target} (protocol {protocol}) is invalid")]
     Port {
         /// The service's name.
         name: String,
@@ -54,7 +54,7 @@ pub enum Problem {
         name: String,
     },
     /// An entry of an allow list or a deny list is no network. The others apply.
-    #[error("service {name:?}: {network:?} is no network of clients")]
+    #[error("service {name:?}: {network:?} is not a valid client CIDR")]
     Clients {
         /// The service's name.
         name: String,
@@ -62,7 +62,7 @@ pub enum Problem {
         network: String,
     },
     /// Protocol or port of a task's port in host mode do not exist.
-    #[error("task {task_id}: port {published} to {target} (protocol {protocol}) cannot be used")]
+    #[error("task {task_id}: port {published} to {target} (protocol {protocol}) is invalid")]
     HostPort {
         /// The task.
         task_id: String,
@@ -74,9 +74,7 @@ pub enum Problem {
         protocol: i32,
     },
     /// The backend's number, address or MAC cannot be used.
-    #[error(
-        "task {task_id}: backend {number} with address {address:?}, MAC {mac:?} cannot be used"
-    )]
+    #[error("task {task_id}: backend {number} with address {address:?}, MAC {mac:?} is invalid")]
     Backend {
         /// The backend's number as given.
         number: u32,
@@ -88,9 +86,7 @@ pub enum Problem {
         mac: String,
     },
     /// A service's address on an overlay has no number, address or network that can be used.
-    #[error(
-        "service {name:?}: address {address:?} on network {vni} (number {number}) cannot be used"
-    )]
+    #[error("service {name:?}: address {address:?} on network {vni} (number {number}) is invalid")]
     VirtualIp {
         /// The service's name.
         name: String,

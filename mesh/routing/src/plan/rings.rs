@@ -181,11 +181,12 @@ impl State {
     }
 
     /// Computes a ring only if its members or its policy have changed since the last plan.
-    fn plan_ring(&mut self, plan: &mut Plan, key: u32, assigned: Assigned<'_>, policy: Policy) {
+    fn plan_ring(&mut self, plan: &mut Plan, key: u32, assigned: Assigned<'_>, mut policy: Policy) {
         // Limits the work if an assignment contains a wrong number.
         let places = assigned.places.min(BACKENDS_MAX.into());
         let mut members = assigned.members.to_vec();
         ring::activate_last_resort(&mut members);
+        self.plan_external(&mut policy, plan.node, &members, assigned.balancing);
         // Backend numbers are reused. A number that belongs to another task now did not own any
         // slots before.
         let is_other = |number: &u32| {

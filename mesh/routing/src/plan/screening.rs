@@ -15,7 +15,7 @@ use crate::keys::address_bytes;
 /// An entry of a trie: the clients that match in so many bits.
 pub type Prefix = (u32, Client);
 
-/// The entries of `DENIED`, in groups: the cluster's shards, and [`SERVICES`]. Shared, because a
+/// The entries of `DENIED`, in groups: the cluster's shards, and `SERVICES`. Shared, because a
 /// ban changes one group of a long list. None is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Denied(BTreeMap<u32, Arc<BTreeSet<Prefix>>>);

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api::balancing::{BUDGET_UNIT, DEFAULT_WEIGHT, SLOW_START_STEPS, WHOLE};
 use shoal_datapath::abi::RING_SIZE;
 
+use super::external::ExternalShare;
 use super::hash::mix;
 
 /// A service's policy at one node, by backend number. The default treats all alike.
@@ -25,6 +26,10 @@ pub struct Policy {
     pub near: BTreeSet<u32>,
     /// The share of slots that it may keep there, in [`BUDGET_UNIT`]s of their share of weights.
     pub local_budget: u32,
+    /// The backends that stand for external ones.
+    pub forwarders: BTreeSet<u32>,
+    /// What those external backends get.
+    pub external: Vec<ExternalShare>,
 }
 
 /// What a slot's random numbers are for.
@@ -65,7 +70,12 @@ impl Policy {
         self.weights.get(&backend).copied().unwrap_or(DEFAULT_WEIGHT).into()
     }
 
-    fn warmth(&self, backend: u32) -> u32 {
+    /// In the unit of [`ExternalShare::weight`].
+    pub(super) fn warm_weight(&self, backend: u32) -> f64 {
+        self.weight(backend) * f64::from(self.warmth(backend))
+    }
+
+    pub(crate) fn warmth(&self, backend: u32) -> u32 {
         SLOW_START_STEPS.saturating_sub(self.cold.get(&backend).copied().unwrap_or(0)).max(1)
     }
 }

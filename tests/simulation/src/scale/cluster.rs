@@ -87,7 +87,7 @@ impl Cluster {
         cluster.advance()?;
         for some in node_ids[1..].chunks(1_000) {
             let changes = some.iter().map(|id| node(id).put()).collect();
-            cluster.apply(&Batch { changes, now_ns: now.nanos() })?;
+            cluster.apply(&Batch { changes, now_ns: now.nanos(), ..Batch::default() })?;
         }
         cluster.control = Control::new(&cluster.leader, IdSource::seeded(2), now, &BTreeMap::new());
         cluster.inputs.extend(opened);

@@ -84,7 +84,11 @@ fn hand_in(world: &World, running: &Running, write: &Write) -> Option<Answer> {
         drop(reply.send(Err(refusal)));
         return Some(answer);
     }
-    let taken = running.mailbox.send(Command::Write { write: Box::new(write.clone()), reply });
+    let taken = running.mailbox.send(Command::Write {
+        write: Box::new(write.clone()),
+        user: String::new(),
+        reply,
+    });
     taken.ok().map(|()| answer)
 }
 

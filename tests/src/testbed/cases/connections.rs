@@ -26,8 +26,19 @@ fn timer(key: &FlowKey, micros_ago: u32) -> u64 {
 
 impl Case {
     /// The only flow of the case has these events, each counted and logged.
-    fn has(mut self, events: &[ConnectionEvent]) -> Self {
+    fn has(self, events: &[ConnectionEvent]) -> Self {
         let key = *self.expected.flows.keys().next().expect("it has a flow");
+        self.has_for(key, events)
+    }
+
+    /// Whether the flow log shows that no task could take this client.
+    pub(super) fn logs_refusal(self, client: std::net::Ipv4Addr, is_logged: bool) -> Self {
+        let task_port = if self.hook == Hook::OverlayTc { 80u16.to_be() } else { 0 };
+        let key = FlowKey { client: bytes(client), task_port, ..FlowKey::default() };
+        self.has_for(key, is_logged.then_some(Refused).as_slice())
+    }
+
+    fn has_for(mut self, key: FlowKey, events: &[ConnectionEvent]) -> Self {
         self.world.watched = Some(Watched { key, timer: 0, logged: u32::MAX, until: NOW + 1 });
         let observed = self.expected.observed.insert(Observed::default());
         for event in events {

@@ -161,7 +161,7 @@ pub fn cases() -> Vec<Case> {
                 let hash = hash::hash(&bytes(CLIENT), 0, REMOTE_SERVICE);
                 let mut ring = vec![Slot::new(LOCAL_BACKEND, [0; 2]); RING_SIZE];
                 ring[hash::slot(hash, RING_SIZE)] = Slot::new(REMOTE_BACKEND, [0; 2]);
-                world.rings.insert(REMOTE_SERVICE, ring);
+                world.rings.insert(REMOTE_SERVICE, ring.into());
             }),
         passed(
             "no wire leads to the host's loopback",

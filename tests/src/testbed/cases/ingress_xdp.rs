@@ -101,16 +101,16 @@ pub fn cases() -> Vec<Case> {
         ),
         forwarded("only the slot of the client's hash is asked", &tcp).when(|world| {
             let ring = ring(RING_SIZE, REMOTE_SERVICE, [REMOTE_BACKEND, LOCAL_BACKEND]);
-            world.rings.insert(REMOTE_SERVICE, ring);
+            world.rings.insert(REMOTE_SERVICE, ring.into());
         }),
         passed("the slots beside it do not matter", &tcp, Reason::XdpLocal).when(|world| {
             let ring = ring(RING_SIZE, REMOTE_SERVICE, [LOCAL_BACKEND, REMOTE_BACKEND]);
-            world.rings.insert(REMOTE_SERVICE, ring);
+            world.rings.insert(REMOTE_SERVICE, ring.into());
         }),
         to_big("a big service's packet goes by its own ring"),
         to_big("only the part of a slot that has the client's hash is asked").when(|world| {
             let ring = ring(BIG_RING_SIZE, BIG_SERVICE, [REMOTE_BACKEND, LOCAL_BACKEND]);
-            world.rings.insert(BIG_SERVICE, ring);
+            world.rings.insert(BIG_SERVICE, ring.into());
         }),
         passed("a packet for a local task is left to TC", &request(9090), Reason::XdpLocal),
         passed("a port that is not published is left alone", &request(8081), Reason::XdpForeign),

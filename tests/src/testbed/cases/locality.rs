@@ -19,7 +19,7 @@ pub fn cases() -> Vec<Case> {
             .when(|world| {
                 world.frontends.values_mut().for_each(|frontend| frontend.flags |= flags);
                 let ring = vec![Slot::new(PREVIOUS_BACKEND, [0; 2]); RING_SIZE];
-                world.local_rings.insert(REMOTE_SERVICE, ring);
+                world.local_rings.insert(REMOTE_SERVICE, ring.into());
                 let shared = [SHARED.into(), beside(SHARED).into()];
                 world.floating.extend(shared.map(|address| (address, SERVES | ANYCAST)));
             })

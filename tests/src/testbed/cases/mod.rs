@@ -7,6 +7,7 @@ mod bypass;
 mod connections;
 mod encryption;
 mod errors;
+mod external;
 mod flows;
 mod former_tasks;
 mod fragments;
@@ -97,6 +98,7 @@ pub fn all() -> Vec<Case> {
         bypass::cases(),
         heartbeats::cases(),
         path_test::cases(),
+        external::cases(),
     ]
     .concat()
 }

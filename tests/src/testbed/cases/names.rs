@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_PORT as PORT};
+use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT as PORT};
 use shoal_datapath::wire::protocol::SYN;
 
 use super::super::{Case, Hook, packet::Packet, packet::frame};
@@ -30,7 +30,15 @@ pub fn cases() -> Vec<Case> {
         answers.clone().icmp(3, 3, 0).quotes(&asked, 13)
     };
     let ipv6 = frame([0; 6], [0; 6]).ipv6(Ipv6Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
+    let second = Ipv4Addr::from(NAME_SERVER_BEHIND_ENGINE);
     vec![
+        passes(
+            "a query to the second address is redirected",
+            &within(TASK, second).udp(40_000, 53),
+        )
+        .becomes(&within(TASK, second).udp(40_000, PORT)),
+        passes("its response comes from port 53", &within(second, TASK).udp(PORT, 40_000))
+            .becomes(&within(second, TASK).udp(53, 40_000)),
         passes("a question finds the name server", &asks.clone().udp(40_000, 53))
             .becomes(&asks.clone().udp(40_000, PORT)),
         passes(

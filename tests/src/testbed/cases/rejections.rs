@@ -92,10 +92,14 @@ fn on_an_overlay() -> Vec<Case> {
             "a connection to an address that nobody has is refused",
             NOBODY,
             Reason::TaskNoPeer,
-        ),
+        )
+        .logs_refusal(ASKER, true),
         refused("so is one to a service without tasks", REMOTE_VIP, Reason::TaskNoBackend)
+            .logs_refusal(ASKER, true)
             .when(|world| world.fill(REMOTE_RING, 0, [0; 2])),
-        refused("and one to a task that has ended", NOBODY, Reason::TaskPeerEnded).when(ended),
+        refused("and one to a task that has ended", NOBODY, Reason::TaskPeerEnded)
+            .when(ended)
+            .logs_refusal(ASKER, false),
         told(
             "a datagram to an address that nobody has is refused",
             &datagram,

@@ -104,6 +104,7 @@ pub fn cases() -> Vec<Case> {
             .becomes(&reset(8080)),
         Case::new(Hook::IngressTc, "so does one for a service without backends", &last(7070))
             .is(Verdict::neighbour(UPLINK), Reason::TcReset)
+            .logs_refusal(CLIENT, true)
             .becomes(&reset(7070)),
         metered("an ICMP error within the rate limit is charged", [0, 1_000_000], 8_000_000)
             .is(Verdict::neighbour(UPLINK), Reason::TcNoTask)
@@ -118,6 +119,7 @@ pub fn cases() -> Vec<Case> {
             .becomes(&closed),
         unhealthy(Hook::IngressTc, "a check of an unhealthy node gets a reset", &last(8099))
             .is(Verdict::neighbour(UPLINK), Reason::TcReset)
+            .logs_refusal(CLIENT, false)
             .becomes(&reset(8099)),
         unhealthy(Hook::IngressTc, "a check that has begun gets no 200 OK", &request(8099))
             .is(Verdict::PASS, Reason::TcForeign),

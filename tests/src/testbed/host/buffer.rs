@@ -213,6 +213,16 @@ impl Skb for Buffer {
         self.context.route
     }
 
+    fn route_to(&self, _destination: &Address, _from: u32) -> u32 {
+        self.context.route
+    }
+
+    fn change_family(&mut self, ethertype: u16) -> bool {
+        let (removed, added) = if ethertype == V4::ETHERTYPE { (20, 0) } else { (0, 20) };
+        self.bytes.splice(14..14 + removed, vec![0; added]);
+        true
+    }
+
     fn tunnel_route(&self, _node: &Address, _config: &Config) -> u32 {
         self.context.route
     }

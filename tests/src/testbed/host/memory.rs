@@ -6,9 +6,9 @@ use std::net::Ipv6Addr;
 use std::sync::atomic::AtomicU64;
 
 use shoal_datapath::abi::{
-    Address, AddressLink, Backend, Client, Config, Counter, Endpoint, Flow, FlowKey, FragmentKey,
-    Frontend, Links, Mark, Message, NextHop, Node, Peer, PeerKey, Published, Rejection, Request,
-    Slot, SnatEntry, SnatFlow, SnatKey, TAG_HINTS_MAX, TAG_WORDS, Uplink,
+    Address, AddressLink, Backend, Binding, Client, Config, Counter, Endpoint, Flow, FlowKey,
+    FragmentKey, Frontend, Links, Mark, Message, NextHop, Node, Peer, PeerKey, Published,
+    Rejection, Request, Slot, SnatEntry, SnatFlow, SnatKey, TAG_HINTS_MAX, TAG_WORDS, Uplink,
 };
 use shoal_datapath::bypass::BypassTables;
 use shoal_datapath::conntrack::{
@@ -35,7 +35,7 @@ use shoal_datapath::{
 };
 
 use crate::testbed::world::{OTHER_MACS, World};
-use crate::testbed::{bypass, clients, connections, rates, search};
+use crate::testbed::{bypass, clients, connections, external, rates, search};
 
 /// What an array holds where nothing was written.
 const NO_FRONTEND: Frontend = Frontend { service: 0, target_port: 0, backend: 0, flags: 0 };
@@ -72,6 +72,7 @@ pub(super) struct Memory<'w> {
     pub(super) rejection: Cell<Option<Rejection>>,
     message: Cell<Option<&'static Message>>,
     pub(super) searches: search::Memory,
+    pub(super) external: RefCell<external::Tables>,
     pub(super) bypass: bypass::Memory,
     pub(super) ceded: RefCell<BTreeSet<Address>>,
     pub(super) probes: RefCell<BTreeMap<u16, u64>>,
@@ -107,6 +108,7 @@ impl<'w> Memory<'w> {
             rejection: Cell::new(None),
             message: Cell::new(None),
             searches: search::Memory::new(world.searches.clone(), world.now),
+            external: RefCell::new(world.external.clone()),
             bypass: bypass::Memory::new(world.bypass.clone()),
             ceded: RefCell::default(),
             probes: RefCell::default(),
@@ -129,7 +131,7 @@ fn matches(trie: &BTreeSet<(u32, Client)>, client: &Client) -> bool {
     trie.iter().any(|(bits, of)| whose(of) && Client::BITS - 128 + differs(of) >= *bits)
 }
 
-fn leak<T>(value: T) -> &'static T {
+pub(super) fn leak<T>(value: T) -> &'static T {
     Box::leak(Box::new(value))
 }
 
@@ -372,6 +374,10 @@ impl NatTables for Memory<'_> {
     fn snat_entry(&self, key: &SnatKey) -> Option<&SnatEntry> {
         self.spend(0, 1);
         self.snat.borrow().get(key).copied()
+    }
+
+    fn binding(&self, key: &SnatKey) -> Option<&Binding> {
+        Some(leak(*self.external.borrow().bindings.get(key)?))
     }
 
     fn find_port(&self, key: &SnatKey, entry: &SnatEntry, is_open: bool) -> u16 {

@@ -1,6 +1,7 @@
 //! Runs a case on the library: a packet in a vector, tables in collections.
 
 mod buffer;
+mod external;
 mod memory;
 mod node;
 
@@ -67,6 +68,7 @@ pub fn run(case: &Case) -> Outcome {
         kept: tables.clients.kept(&case.world),
         searches: tables.searches.tables.into_inner(),
         bypass: tables.bypass.finish(),
+        external: tables.external.into_inner(),
     }
 }
 

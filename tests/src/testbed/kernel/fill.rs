@@ -9,12 +9,12 @@ use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, PerCpuValues};
 use aya::util::nr_cpus;
 use shoal_datapath::abi::{
     BIG_RING_SIZE, BoundKey, CachedEndpoint, Client, Config, Counter, EndpointKey, Frontend, Mac,
-    RING_SIZE, Ring, Slot, maps, node_hint,
+    RING_SIZE, Ring, maps, node_hint,
 };
 use shoal_datapath::wire::protocol::frontend_index;
 
 use super::{Loaded, services};
-use crate::testbed::world::{ASKER_MAC, World, bytes};
+use crate::testbed::world::{ASKER_MAC, Slots, World, bytes};
 use crate::testbed::{clients, connections, flow_maps, rates};
 
 impl Loaded {
@@ -123,7 +123,7 @@ impl Loaded {
                 rings.set(key, &inner, 0)?;
             }
         }
-        let stays = |(service, slots): &(&u16, &Vec<Slot>)| {
+        let stays = |(service, slots): &(&u16, &Slots)| {
             world.rings.get(service).is_some_and(|ring| ring.len() == slots.len())
         };
         let gone = old.rings.iter().find(|ring| !stays(ring)).map(|(service, _)| service);

@@ -23,6 +23,7 @@ impl Loaded {
         self.fill_inner_hash(maps::PEERS, world.peers.clone().into_iter())?;
         self.fill_inner_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
         self.fill_bypass(world)?;
+        self.fill_external(&old.external, &world.external)?;
         let mut pins = self.pins()?;
         let deferred = world.searches.deferred.iter().map(|(index, it)| (PINS_MAX + index, *it));
         for (index, entry) in deferred.chain(world.searches.pins.clone()) {
@@ -60,7 +61,7 @@ impl Loaded {
         Ok(self.ebpf.map_mut(maps::COUNTERS).context(maps::COUNTERS)?.try_into()?)
     }
 
-    fn fill_inner_hash<K: aya::Pod, V: aya::Pod>(
+    pub(super) fn fill_inner_hash<K: aya::Pod, V: aya::Pod>(
         &mut self,
         name: &'static str,
         entries: impl Iterator<Item = (K, V)>,

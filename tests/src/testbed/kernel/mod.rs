@@ -1,6 +1,7 @@
 //! Runs a case in the kernel: the programs as they were built, real maps, `BPF_PROG_TEST_RUN`.
 
 mod bypass;
+mod external;
 mod fill;
 mod inner;
 mod outcome;

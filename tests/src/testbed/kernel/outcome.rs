@@ -70,6 +70,7 @@ impl Loaded {
             charged: rates::read(&self.ebpf, &case.world)?,
             kept: clients::read(&self.ebpf, &case.world)?,
             searches: self.take_searches(case)?,
+            external: self.read_external(&case.world.external)?,
             bypass: self.take_bypass(case)?,
             observed: case
                 .world
@@ -181,7 +182,7 @@ pub(super) fn take<V: aya::Pod + Default + PartialEq>(
 }
 
 /// Sum of a counter over all CPUs; `None` when it is zero.
-fn sum<'a>(of_cpus: impl Iterator<Item = &'a Counter>) -> Option<Counter> {
+pub(super) fn sum<'a>(of_cpus: impl Iterator<Item = &'a Counter>) -> Option<Counter> {
     let sum = of_cpus.fold(Counter::default(), |sum, it| Counter {
         packets: sum.packets + it.packets,
         bytes: sum.bytes + it.bytes,

@@ -161,7 +161,7 @@ impl Host {
         {
             let rings =
                 if *key == u32::from(SERVICE) { &mut world.rings } else { &mut world.local_rings };
-            rings.insert(SERVICE, ring.to_vec());
+            rings.insert(SERVICE, ring[..].into());
             world.searches.marked.retain(|(ring, _)| ring != key);
         }
         self.plan = plan;

@@ -98,7 +98,12 @@ fn what_no_uplink_leads_to_is_refused_and_named() {
         Ok(())
     });
     let told = cluster.shoal(&["network", "doctor"]);
-    assert!(told.contains("serves on eth0; not on docker0 (`uplink` does not name it)"), "{told}");
+    assert!(
+        told.contains(
+            "serves on eth0; excluded interface docker0 (it does not match the `uplink` setting)"
+        ),
+        "{told}"
+    );
 }
 
 #[test]
@@ -194,7 +199,10 @@ fn doctor_tells_a_closed_port_from_a_lost_path() {
         let told = String::from_utf8(output.stdout)?;
         let names =
             |finding| told.lines().any(|line| line.starts_with("n2") && line.contains(finding));
-        anyhow::ensure!(names("its packets to n3 are not") && names("no path to n4:"), "{told}");
+        anyhow::ensure!(
+            names("its packets to n3 get no response") && names("cannot reach n4:"),
+            "{told}"
+        );
         Ok(())
     });
 }

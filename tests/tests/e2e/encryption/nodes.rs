@@ -31,7 +31,7 @@ fn a_node_without_wireguard_gets_nothing_encrypted_and_a_removed_one_is_no_peer(
     assert!(refusal(&cluster, "n3", &["init", "--encrypt", "all"]).contains("needs WireGuard"));
     cluster.must(lab.join("n3", "worker"));
     let all = ["update", "--encrypt", "all"];
-    assert!(refusal(&cluster, "n1", &all).contains("node n3 has no WireGuard"));
+    assert!(refusal(&cluster, "n1", &all).contains("node n3 lacks WireGuard support"));
     assert!(refusal(&cluster, "n1", &["update", "--rotate-node-keys"]).contains("no node keys"));
 
     cluster.shoal(&["network", "create", "--opt", "encrypted", "secret"]);
@@ -41,7 +41,9 @@ fn a_node_without_wireguard_gets_nothing_encrypted_and_a_removed_one_is_no_peer(
     assert!(tasks.iter().all(|task| task.host != "n3"), "{tasks:?}");
     has_peers(&cluster, "n1", &[("n2", "connected"), ("n3", "no-wireguard")]);
     assert!(
-        cluster.shoal(&["network", "doctor"]).contains("has no WireGuard, so it gets no tasks")
+        cluster
+            .shoal(&["network", "doctor"])
+            .contains("lacks WireGuard support, so tasks on encrypted networks are not scheduled")
     );
     let metrics = cluster.shoal(&["metrics"]);
     assert!(
@@ -58,7 +60,7 @@ fn a_node_without_wireguard_gets_nothing_encrypted_and_a_removed_one_is_no_peer(
     cluster.shoal(&all);
     let token = cluster.must(lab.token("worker"));
     let join = ["join", "--token", &token, &lab.addr("n1").to_string()];
-    assert!(refusal(&cluster, "n3", &join).contains("this node has no WireGuard"));
+    assert!(refusal(&cluster, "n3", &join).contains("this node lacks WireGuard support"));
     cluster.must(
         lab.kill("n3").and_then(|()| lab.start("n3")).and_then(|()| lab.join("n3", "worker")),
     );

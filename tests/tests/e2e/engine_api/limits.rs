@@ -70,7 +70,7 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         let started = Instant::now();
         let answer = cluster.must(send(&cluster, head, piece, end));
         assert!(answer.starts_with("HTTP/1.1 413 "), "{head}: {answer}");
-        assert!(answer.contains("too large: the most is 4194304 bytes"), "{head}: {answer}");
+        assert!(answer.contains("too large: the limit is 4194304 bytes"), "{head}: {answer}");
         println!("{head}: refused after {:?}", started.elapsed());
         assert!(started.elapsed() < allowed(&cluster), "{head}: {:?}", started.elapsed());
     }
@@ -88,8 +88,8 @@ fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
         aliases.collect::<String>()
     );
     for (text, expected) in [
-        (many, "there are 10000 services, and a stack can have 1000"),
-        (bomb, "it repeats itself too often"),
+        (many, "there are 10000 services, and a stack can have at most 1000"),
+        (bomb, "expanded, the stack exceeds 64 MiB"),
     ] {
         let file = cluster.lab.dir().join("large.yml").display().to_string();
         fs::write(&file, text).unwrap();

@@ -103,9 +103,9 @@ fn a_stock_swarm_is_made_anew_by_what_migrate_writes() {
     let directory = dir.join("moved");
     let [from, to] = [&engine, &directory].map(|path| path.display().to_string());
     let said = cluster.shoal(&["migrate", "--docker-socket", &from, &to]);
-    assert!(said.starts_with("10 services are described in "), "{said}");
+    assert!(said.starts_with("10 services were exported to "), "{said}");
     let again = cluster.lab.shoal("n1", &["migrate", "--docker-socket", &from, &to]);
-    assert!(again.unwrap_err().to_string().contains("is there already"));
+    assert!(again.unwrap_err().to_string().contains("already exists"));
 
     let script = fs::read_to_string(directory.join("commands.sh")).unwrap();
     // The stock ingress network needs no note, and nothing is refused.
@@ -125,7 +125,7 @@ fn a_stock_swarm_is_made_anew_by_what_migrate_writes() {
     cluster.must(specs::compare(&engine, &api, &script));
     let again = cluster.must(commands());
     for object in ["secret key", "config motd", "network back"] {
-        assert!(again.contains(&format!("{object} exists already: skipped\n")), "{again}");
+        assert!(again.contains(&format!("{object} already exists: skipped\n")), "{again}");
     }
     assert!(!again.contains("Creating"), "{again}");
     let updated = again.lines().filter_map(|line| line.strip_prefix("Updating service "));

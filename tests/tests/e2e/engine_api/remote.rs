@@ -11,7 +11,7 @@ use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::{CLIENT, checked};
 use shoal_tests::needs_root;
 
-use super::DOCKER;
+use super::client;
 
 /// Nothing but what the arguments say.
 const REQUESTS: &str = "[req]\ndistinguished_name = name\n[name]\n";
@@ -48,7 +48,7 @@ fn docker_asks_from_another_machine_with_a_certificate_and_not_without() {
     cluster.must(cluster.lab.form_with(1, 0));
 
     let ask = |with: &[&str]| {
-        let mut docker = cluster.lab.command(CLIENT, DOCKER);
+        let mut docker = cluster.lab.command(CLIENT, client());
         docker.arg("--host").arg(format!("tcp://{addr}:2376")).args(with);
         docker.args(["node", "ls", "--format", "{{.Hostname}}"]).current_dir(&dir);
         checked("docker node ls", &cluster.lab.output(CLIENT, &mut docker)?)
@@ -56,6 +56,10 @@ fn docker_asks_from_another_machine_with_a_certificate_and_not_without() {
     let own = ["--tlscert", "cert.pem", "--tlskey", "key.pem"];
     let nodes = ask(&[&["--tlsverify", "--tlscacert", "ca.pem"], &own[..]].concat());
     assert_eq!(cluster.must(nodes).trim(), "n1");
+    let write =
+        "DOCKER_CERT_PATH=tls docker --tlsverify -H tcp://$ADDR:2376 node update --label-add a n1
+                 prints user=CN=alice@n1 shoal events --since 1h --until 0s";
+    cluster.script("n1", &[("ADDR", &addr)], write);
     let refused = ask(&["--tls", "--tlscacert", "ca.pem"]).unwrap_err().to_string();
     assert!(refused.contains("certificate required"), "{refused}");
 

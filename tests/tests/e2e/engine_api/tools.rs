@@ -40,3 +40,13 @@ fn init_returns_with_the_node_ready_and_a_forced_cluster_locked() {
     docker.run_with(&["swarm", "unlock"], key.expect("init shows the key"));
     assert!(docker.run(&["network", "ls"]).contains("back"));
 }
+
+#[test]
+fn options_read_back_as_they_were_sent() {
+    needs_root!();
+    Cluster::up("eb", 1).script(
+        "n1",
+        &[("TEST", include_str!("read_back.py"))],
+        r#"python3 -c "$TEST""#,
+    );
+}

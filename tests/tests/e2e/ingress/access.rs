@@ -36,7 +36,7 @@ fn filters_apply_to_ports_on_the_host_network() {
 
     says(&cluster, "shoal deny add 192.0.2.7", &[]);
     cluster.must(lab.kill("n2"));
-    says(&cluster, "shoal deny add fd88::100", &["do not have the ban yet", ": n2."]);
+    says(&cluster, "shoal deny add fd88::100", &["have not applied the ban yet", ": n2."]);
     cluster.must(lab.start("n2"));
     gets(CLIENT, ["edge", "timed out"]);
     assert_eq!(lab.tasks(), tasks);
@@ -54,7 +54,7 @@ fn both_clients_warn_of_wider_access_and_of_restrictions_without_effect() {
         let says = |verb: &str, texts| says(&cluster, &format!("{client} {verb} {client}"), texts);
         let create = format!("service create -d --no-resolve-image --replicas 0 --name {client}");
         let labels = "-l shoal.limit_rate=5/s -l shoal.limit-rate=5/s";
-        says(&format!("{create} {labels}"), &["sets no option", "can have no effect"]);
+        says(&format!("{create} {labels}"), &["is not a known option", "can have no effect"]);
         says(&format!("service update -d --publish-add {port}:80"), &["/tcp on all addresses"]);
         says("service update -d --label-add shoal.allow-from=10.99.0.0/16", &[]);
         says("service rollback -d", &["removes the allow list"]);

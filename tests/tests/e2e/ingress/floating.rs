@@ -201,7 +201,15 @@ fn a_stale_holder_without_its_daemon_gives_up_its_ips_and_its_health_port() {
         ensure!(!listed.split([' ', ',']).any(|word| word == holder), "{listed}");
         Ok(())
     });
+    // A restart alone does not make its routes current.
+    let rule = "type filter hook output priority 0; tcp dport 2377 reject with tcp reset;";
+    cluster.must(lab.sh(&holder, &format!("nft 'table inet cut {{ chain out {{ {rule} }}; }}'")));
     cluster.must(lab.start(&holder));
+    let since = Instant::now();
+    while since.elapsed().as_secs() < 4 {
+        health().unwrap_err();
+    }
+    cluster.must(lab.sh(&holder, "nft delete table inet cut"));
     cluster.wait("the node to be healthy", 20, health);
     cluster.wait("one holder for each IP", 20, || {
         FLOATING.into_iter().try_for_each(|ip| lab.holder(ip).map(drop))
@@ -247,7 +255,7 @@ fn every_kind_of_port_is_served_at_a_floating_ip_also_to_tasks() {
     };
     shoal(&cluster, "address rm front");
     shoal(&cluster, &format!("address create --constraint node.hostname!={other} far 10.88.0.81"));
-    warns("no floating IP leads to task edge");
+    warns("no floating IP routes to task edge");
     let rule = "type filter hook forward priority 0; arp daddr ip 10.88.0.82 drop";
     cluster
         .must(lab.sh(SWITCH, &format!("nft 'table bridge deaf {{ chain way {{ {rule}; }}; }}'")));

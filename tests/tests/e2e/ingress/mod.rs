@@ -7,6 +7,7 @@ mod balancing;
 mod bgp;
 mod bound;
 mod canary;
+mod external;
 mod floating;
 mod screening;
 mod search;

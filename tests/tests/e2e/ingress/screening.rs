@@ -147,3 +147,27 @@ fn a_hundred_thousand_networks_are_denied_within_five_seconds_and_stay_so_across
     now.sort_by(|one, other| one.name.cmp(&other.name));
     assert_eq!(now, tasks.concat());
 }
+
+#[test]
+fn a_named_deny_list_is_replaced_and_other_bans_stay() {
+    needs_root!();
+    let cluster = Cluster::up("nl", 1);
+    cluster.create("web", 1, "8080:80", &[]);
+    let script = "
+        served() { curl -fm1 10.88.0.1:8080; }
+        shoal deny add 192.0.2.1
+        shoal deny replace drop 10.88.0.100 192.0.2.1 192.0.2.2
+        fails '' served
+        fails 'no entries' shoal deny replace drop --file /dev/null
+        prints '1 added, 2 removed, 1 unchanged' shoal deny replace drop 192.0.2.2 2001:db8::/32
+        soon served
+        prints 192.0.2.2/32=drop shoal deny ls --format '{{.Network}}={{.Lists}}'
+        fails 'did you mean drop' shoal deny clear dropp
+        shoal deny clear drop
+        test $(shoal deny ls -q) = 192.0.2.1/32";
+    cluster.script(
+        "client",
+        &[("SHOAL_SOCKET", cluster.lab.socket("n1").to_str().unwrap())],
+        script,
+    );
+}

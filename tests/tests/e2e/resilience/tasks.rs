@@ -44,7 +44,7 @@ fn a_silent_daemon_keeps_its_tasks_and_their_traffic() {
     await_state(&cluster, "n3", "Ready");
 
     cluster.must(cluster.lab.stop("n3", Signal::SIGTERM));
-    await_log(&cluster, "n1", "the daemon of node n3 stops for a restart");
+    await_log(&cluster, "n1", "the daemon of node n3 is restarting");
     tasks_stay(&cluster, &tasks, A_WHILE);
     assert_eq!(cluster.must(super::state(&cluster, "n1", "n3")), "Ready");
     none_failed(&cluster.must(asker.stop()));
@@ -81,9 +81,13 @@ fn a_manager_that_is_cut_off_replaces_nothing_and_says_so() {
     create(&cluster, "web", &["--replicas", "8", "-p", "8080:80"]);
     let tasks = cluster.lab.tasks();
     cluster.must(cluster.lab.cut("n1"));
-    await_log(&cluster, "n1", "3 of 4 nodes are silent: the managers may be cut off");
+    await_log(
+        &cluster,
+        "n1",
+        "3 of 4 nodes are missing heartbeats: the managers may be partitioned",
+    );
     await_served_by(&cluster, "n2", &["n2", "n3", "n4"]);
-    await_log(&cluster, "n2", "this node has no manager");
+    await_log(&cluster, "n2", "this node is disconnected from the managers");
     tasks_stay(&cluster, &tasks, A_WHILE);
     cluster.must(cluster.lab.heal("n1"));
     for worker in ["n2", "n3", "n4"] {
@@ -135,7 +139,10 @@ fn a_node_that_returns_keeps_the_tasks_that_could_not_be_replaced_and_a_rebalanc
     let said = cluster.shoal(&["service", "rebalance", "web"]);
     assert_eq!(said.trim(), "web is balanced: no task moves");
     let refusal = cluster.lab.shoal("n1", &["service", "rebalance", "db"]).unwrap_err();
-    assert!(format!("{refusal:#}").contains("would leave their volumes behind"), "{refusal:#}");
+    assert!(
+        format!("{refusal:#}").contains("use local volumes, which are not migrated"),
+        "{refusal:#}"
+    );
 }
 
 #[test]

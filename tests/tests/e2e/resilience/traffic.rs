@@ -130,7 +130,17 @@ fn a_task_that_ends_or_stops_accepting_leaves_all_rings_without_quorum() {
 #[test]
 fn a_task_that_closes_its_port_is_avoided_and_not_restarted() {
     needs_root!();
-    let cluster = Cluster::up_with("rl", 1, 1);
+    check_closed_port("rl", false);
+}
+
+#[test]
+fn a_port_that_closes_while_the_daemon_is_down_is_noticed_afterwards() {
+    needs_root!();
+    check_closed_port("r7", true);
+}
+
+fn check_closed_port(name: &str, without_daemon: bool) {
+    let cluster = Cluster::up_with(name, 1, 1);
     let (_, binary) = cluster.must(cluster.lab.image());
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "2", "-p", "8080:80"];
     let script = "\"$0\" responder --linger 0s; exec sleep 1000";
@@ -141,7 +151,13 @@ fn a_task_that_closes_its_port_is_avoided_and_not_restarted() {
     let tasks = cluster.lab.tasks();
     let closing = cluster.must(tasks.iter().find(|task| task.host == "n2").context("none on n2"));
     let server = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", closing.pid));
+    if without_daemon {
+        cluster.must(cluster.lab.kill("n2"));
+    }
     kill(Pid::from_raw(server.unwrap().trim().parse().unwrap()), Signal::SIGKILL).unwrap();
+    if without_daemon {
+        cluster.must(cluster.lab.start("n2"));
+    }
     await_served_by(&cluster, "n1", &["n1"]);
     cluster.wait("`service ps` to say so", 10, || {
         let listed = cluster.lab.shoal("n1", &["service", "ps", "--no-trunc", "web"])?;

@@ -44,7 +44,8 @@ pub(super) async fn serve(mut routes: watch::Receiver<Arc<Routes>>) {
 
 async fn accept(own: u16) -> io::Result<()> {
     let listener = TcpListener::bind(SocketAddr::from((address(own), PORT))).await;
-    let listener = listener.inspect_err(|error| tracing::debug!(%error, "no path test"))?;
+    let listener =
+        listener.inspect_err(|error| tracing::debug!(%error, "path test unavailable"))?;
     let mut echoes = JoinSet::new();
     loop {
         let accepted = listener.accept().await;

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_api::{ContainerSpec, Finding, MountType, Subject, Task, labels};
+use shoal_api::{BindPropagation, ContainerSpec, Finding, Mount, MountType, Subject, Task, labels};
 
 use super::findings::{Findings, literal_mounts};
 
@@ -34,6 +34,29 @@ pub(super) fn substitute(
     let is_api = ENGINE.iter().any(|engine| source == Path::new(engine))
         || (container.api_read_only && source.ends_with("docker.sock"));
     is_api.then(|| path(state_dir, container.api_read_only))
+}
+
+/// The mounts of the socket that those of its directory imply.
+pub(super) fn implied(container: &ContainerSpec) -> impl Iterator<Item = Mount> {
+    use BindPropagation::{Private, Rprivate};
+    // `/var/run` is a symlink in most images.
+    let place = |path: &str| PathBuf::from(path.replacen("/var/run/", "/run/", 1));
+    // With propagation, the task must see the very directory of the host.
+    let binds = container.mounts.iter().filter(|it| {
+        it.r#type() == MountType::Bind && matches!(it.propagation(), Private | Rprivate)
+    });
+    binds.filter_map(move |directory| {
+        let source =
+            ENGINE.iter().find(|it| Path::new(it).parent() == Some(directory.source.as_ref()))?;
+        let target = format!("{}/docker.sock", directory.target.trim_end_matches('/'));
+        let is_free = container.mounts.iter().all(|it| place(&it.target) != place(&target));
+        is_free.then(|| Mount {
+            source: (*source).into(),
+            target,
+            propagation: None,
+            ..directory.clone()
+        })
+    })
 }
 
 /// Notes the mounts through which a task that is meant to read reaches a socket with all routes.
@@ -68,6 +91,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_mount_of_its_directory_implies_the_socket_unless_it_is_shared_or_explicit() {
+        let bind = |source: &str, target: &str| Mount {
+            r#type: MountType::Bind.into(),
+            source: source.into(),
+            target: target.into(),
+            ..Mount::default()
+        };
+        let of =
+            |mounts| Vec::from_iter(implied(&ContainerSpec { mounts, ..ContainerSpec::default() }));
+        assert_eq!(of(vec![bind("/var/run/", "/host/")]), [bind(ENGINE[0], "/host/docker.sock")]);
+        assert_eq!(
+            of(vec![bind("/run", "/run"), bind("/dev/null", ENGINE[0]), bind("/", "/x")]),
+            []
+        );
+        let propagation = Some(BindPropagation::Rshared.into());
+        assert_eq!(of(vec![Mount { propagation, ..bind("/run", "/run") }]), []);
+    }
+
+    #[test]
     fn a_mount_that_bypasses_the_read_only_socket_is_reported() {
         let dir = tempfile::tempdir().unwrap();
         let files = ["docker.sock", "api.sock", "other"].map(|name| dir.path().join(name));
@@ -75,7 +117,7 @@ mod tests {
         let is_reported = |source: &str, api_read_only| {
             let (source, r#type) =
                 (dir.path().join(source).display().to_string(), MountType::Bind.into());
-            let mounts = vec![shoal_api::Mount { source, r#type, ..Default::default() }];
+            let mounts = vec![Mount { source, r#type, ..Default::default() }];
             let container = ContainerSpec { mounts, api_read_only, ..ContainerSpec::default() };
             let mut findings = Findings::default();
             check(&container, &files[..2], Path::new("/s"), &mut findings);

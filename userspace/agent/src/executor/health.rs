@@ -16,7 +16,7 @@ use shoal_api::{HealthCheckResult, HealthConfig};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::executor::{ExecutorError, Ran, Runner};
-use crate::observations::{Observer, now_ns};
+use crate::task_state::observations::{Observer, now_ns};
 
 /// Delay before the first check; it doubles up to the start interval.
 const FIRST_CHECK_DELAY: Duration = Duration::from_millis(100);
@@ -29,6 +29,8 @@ const RETRIES: u64 = 3;
 /// Characters of a check's output that a task's error has room for: the last ones, where most
 /// programs say what is wrong.
 const OUTPUT_MAX: usize = 200;
+/// Exit codes of a command that is not executable or not found.
+const CANNOT_RUN: [i32; 2] = [126, 127];
 
 /// A task that does not pass its checks any more.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -155,8 +157,14 @@ impl Monitor {
     }
 
     /// Waits for the first check that succeeds.
-    pub(crate) async fn healthy(&mut self) -> Result<(), Unhealthy> {
-        while !self.ask().await? {}
+    ///
+    /// * `failing` - gets each failure that a slow start does not explain.
+    pub(crate) async fn healthy(&mut self, failing: impl Fn(String)) -> Result<(), Unhealthy> {
+        while let Some((code, cause)) = self.ask().await? {
+            if self.schedule.failures > 0 || CANNOT_RUN.contains(&code) {
+                failing(cause);
+            }
+        }
         Ok(())
     }
 
@@ -169,9 +177,9 @@ impl Monitor {
         }
     }
 
-    /// The next check, when its time has come: whether it succeeded. May be dropped: then it is
-    /// made again.
-    async fn ask(&mut self) -> Result<bool, Unhealthy> {
+    /// The next check, when its time has come: exit code and cause if it failed. May be dropped:
+    /// then it is made again.
+    async fn ask(&mut self) -> Result<Option<(i32, String)>, Unhealthy> {
         sleep_until(self.started + self.next).await;
         let start_ns = now_ns();
         let (code, output) = match timeout(self.timeout, self.runner.run(&self.command)).await {
@@ -185,13 +193,14 @@ impl Monitor {
         let result =
             HealthCheckResult { start_ns, end_ns: now_ns(), exit_code, output: output.clone() };
         self.observer.checked(result, self.schedule.failures);
-        self.next = next.ok_or_else(|| match code {
+        let cause = match code {
             Some(code) => {
-                Unhealthy(format!("health check ended with {code}: {}", end_of(output.trim())))
+                format!("health check exited with code {code}: {}", end_of(output.trim()))
             }
-            None => Unhealthy(output),
-        })?;
-        Ok(passed)
+            None => output,
+        };
+        self.next = next.ok_or_else(|| Unhealthy(cause.clone()))?;
+        Ok((!passed).then_some((exit_code, cause)))
     }
 }
 
@@ -207,7 +216,7 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::observations::Observations;
+    use crate::task_state::observations::Observations;
 
     fn config(start_period: u64) -> HealthConfig {
         HealthConfig {
@@ -285,7 +294,7 @@ mod tests {
             Monitor::of(&config, runner, observed.observer("t"), false).expect("there is a check")
         };
         let mut healthy = monitor(3);
-        healthy.healthy().await.expect("its failures did not count yet");
+        healthy.healthy(drop).await.expect("its failures did not count yet");
         let text = "unhealthy container: health check exceeded timeout (20ms)";
         assert_eq!(healthy.unhealthy().await.to_string(), text);
         let details = observed.get("t");
@@ -294,7 +303,7 @@ mod tests {
         assert_eq!(details.checks[0].output, "not yet\n");
         let mut adopted = monitor(9);
         adopted.schedule.delay = None;
-        let text = "unhealthy container: health check ended with 7: not yet";
+        let text = "unhealthy container: health check exited with code 7: not yet";
         assert_eq!(adopted.unhealthy().await.to_string(), text);
     }
 

@@ -44,14 +44,14 @@ impl Runtimes {
         let emptied = store.clone();
         spawn_blocking(move || {
             if let Err(error) = emptied.empty_trash() {
-                tracing::warn!(%error, "files of removed volumes are left");
+                tracing::warn!(%error, "failed to delete the files of removed volumes");
             }
         });
         let engine = (runtime == Runtime::Docker).then(|| EngineHost::new(docker_socket));
         if let Some(engine) = engine.clone() {
             tokio::spawn(async move {
                 if let Err(error) = engine.discard_leftovers().await {
-                    tracing::warn!(%error, "files of interrupted imports are left");
+                    tracing::warn!(%error, "failed to delete the files of interrupted imports");
                 }
             });
         }

@@ -29,7 +29,7 @@ pub(super) fn check(task: &TaskSpec, findings: &mut Findings) {
 /// Those of the network's parameters that a task cannot set, each with cause and remedy.
 fn refused(names: Vec<&String>, on_host: bool) -> Vec<(&String, &'static str)> {
     if on_host || names.is_empty() {
-        let why = "cannot be set on the network host: set it on the node";
+        let why = "cannot be set on the host network: set it on the node";
         return names.into_iter().map(|name| (name, why)).collect();
     }
     // A new namespace shows what a task's has, except for its interfaces. Nothing is written.
@@ -38,9 +38,8 @@ fn refused(names: Vec<&String>, on_host: bool) -> Vec<(&String, &'static str)> {
         let refusal = |name: &str| {
             let path = format!("/proc/sys/{}", name.replace('.', "/"));
             let kind = OpenOptions::new().write(true).open(path).err()?.kind();
-            matches!(kind, ErrorKind::NotFound | ErrorKind::PermissionDenied).then_some(
-                "is unknown to this kernel, or has one value for the whole node: set it there",
-            )
+            matches!(kind, ErrorKind::NotFound | ErrorKind::PermissionDenied)
+                .then_some("is unknown to this kernel, or is not namespaced: set it on the node")
         };
         let names = names.into_iter().filter(|name| !is_of_an_interface(name));
         Some(names.filter_map(|name| Some((name, refusal(name)?))).collect())

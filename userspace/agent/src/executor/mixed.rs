@@ -54,6 +54,10 @@ impl Executor for Mixed {
         if task.attached_container().is_some() {
             return self.docker.controller(task);
         }
+        // It runs nothing, and must not depend on a Docker Engine.
+        if task.is_forwarder() {
+            return self.native.controller(task);
+        }
         let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
         let image = container.map_or("", |container| &container.image);
         self.executor_of(&task.id, runtime_for(image, self.runtime)).controller(task)

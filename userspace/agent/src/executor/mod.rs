@@ -44,6 +44,8 @@ pub struct Exit {
     pub code: Option<i32>,
     /// What is to be said beside the code.
     pub error: Option<String>,
+    /// The kernel killed it for lack of memory.
+    pub is_oom: bool,
 }
 
 /// What became of a further command in a task.

@@ -92,7 +92,7 @@ impl Controller for SimulatedController {
         let ended = standing.wait_for(|standing| matches!(standing, RunState::Ended(_))).await;
         match ended.as_deref() {
             Ok(RunState::Ended(exit)) => Ok(exit.clone()),
-            _ => Err(ExecutorError("the task is gone".into())),
+            _ => Err(ExecutorError("the task no longer exists".into())),
         }
     }
 
@@ -118,7 +118,7 @@ fn end(task: &watch::Sender<RunState>, code: i32) -> bool {
     task.send_if_modified(|standing| {
         let lives = matches!(standing, RunState::Created { .. } | RunState::Running { .. });
         if lives {
-            *standing = RunState::Ended(Exit { code: Some(code), error: None });
+            *standing = RunState::Ended(Exit { code: Some(code), error: None, is_oom: false });
         }
         lives
     })

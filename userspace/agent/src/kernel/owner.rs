@@ -180,6 +180,12 @@ impl<L: Lower> Owner<L> {
                 let result = self.lower.attach(&link, netns.as_fd()).await;
                 let _ = done.send(result.map(drop).map_err(lower_error));
             }
+            Command::Forward(link, server, done) => {
+                let _ = done.send(self.lower.forward(&link, server).map_err(lower_error));
+            }
+            Command::EndSessions(task_id, done) => {
+                let _ = done.send(self.lower.end_sessions(&task_id).map_err(lower_error));
+            }
             Command::Detach(task_id, kept, done) => {
                 let result = self.lower.detach(&task_id, &kept).await;
                 let _ = done.send(result.map_err(lower_error));
@@ -229,7 +235,7 @@ impl<L: Lower> Owner<L> {
                     filter => {
                         let teller = self.traces.teller();
                         if let Err(error) = self.lower.trace(filter, &teller).await {
-                            tracing::warn!(%error, "a trace keeps a wider filter than it needs");
+                            tracing::warn!(%error, "failed to narrow the trace filter");
                         }
                     }
                 }
@@ -245,7 +251,9 @@ impl<L: Lower> Owner<L> {
         let state = held.and_then(|held| State::restore(&saved, &held, &self.setup.node_id));
         let Some(state) = state else {
             self.state.recall_addresses(&saved);
-            return tracing::debug!("the saved routes are not the kernel's: waiting for a manager");
+            return tracing::debug!(
+                "the saved routes do not match the BPF maps: waiting for a manager"
+            );
         };
         (self.state, self.recalled) = (state, true);
         self.read_routes();
@@ -309,7 +317,7 @@ impl<L: Lower> Owner<L> {
 
     async fn stop_tracing(&mut self) {
         if let Err(error) = self.lower.trace(None, &self.traces.teller()).await {
-            tracing::warn!(%error, "traced programs stay until the next repair");
+            tracing::warn!(%error, "failed to unload the tracing programs; retrying at the next resync");
         }
     }
 
@@ -322,14 +330,15 @@ impl<L: Lower> Owner<L> {
                 }
                 Err(error) => tracing::warn!(
                     error = %lower_error(error),
-                    "what the kernel held cannot be read: the rings begin without previous owners"
+                    "cannot read the BPF maps: the hash rings are rebuilt without their previous \
+                     backends"
                 ),
             }
             self.recalled = true;
         }
         let plan = self.state.plan(&self.setup.node_id);
         for problem in self.state.problems() {
-            tracing::warn!(%problem, index = plan.index, "an assignment cannot be used");
+            tracing::warn!(%problem, index = plan.index, "ignoring an invalid assignment");
         }
         match self.lower.apply(&plan).await {
             Ok(steps) => {
@@ -353,10 +362,10 @@ impl<L: Lower> Owner<L> {
                 let delay = self.backoff.next_delay();
                 tracing::warn!(
                     index = plan.index, %error, ?delay,
-                    "plan not applied; it is tried again"
+                    "failed to update the BPF maps; retrying"
                 );
                 self.retry_at = Some(Instant::now() + delay);
-                self.refusal = Some(format!("it refuses its tables: {error}"));
+                self.refusal = Some(format!("failed to update its BPF maps: {error}"));
                 self.tell();
             }
         }
@@ -401,13 +410,13 @@ impl<L: Lower> Owner<L> {
         match self.lower.resync().await {
             Ok(0) => {}
             Ok(steps) => {
-                tracing::warn!(steps, "the kernel had drifted from the plan");
+                tracing::warn!(steps, "repaired drift in the data plane");
                 self.repairs += steps as u64;
             }
             Err(error) => {
                 let error = lower_error(error);
-                tracing::warn!(%error, "the kernel cannot be compared");
-                self.refusal = Some(format!("it cannot be compared with its plan: {error}"));
+                tracing::warn!(%error, "data plane resync failed");
+                self.refusal = Some(format!("its data plane resync failed: {error}"));
             }
         }
         self.tell();

@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use shoal_api::{BackendState, Balancing, EncryptionPhase, RouteBackend};
 use shoal_routing::{Condition, State};
 
-use crate::conditions::ByTask;
+use super::frontends::Frontends;
+use crate::task_state::conditions::ByTask;
 
 /// The routes of one plan.
 #[derive(Debug, Default)]
@@ -29,6 +30,10 @@ pub(crate) struct Routes {
     pub(crate) ejectable: BTreeMap<String, Ejectable>,
     /// For their rings, the backends that they are compared with, each with its node.
     pub(crate) siblings: BTreeMap<u32, Vec<(u32, u16)>>,
+    /// The forwarders of each external backend of each ring, with their nodes.
+    forwarders: Vec<Vec<(u32, u16)>>,
+    /// For the flow log.
+    pub(crate) frontends: Frontends,
 }
 
 /// A task that may be ejected, in one of its rings.
@@ -58,6 +63,7 @@ impl Routes {
             index: state.routes_index(),
             digest: state.routes_digest(),
             is_encrypted,
+            frontends: Frontends::of(state),
             ..Self::default()
         };
         for node in state.nodes() {
@@ -72,8 +78,13 @@ impl Routes {
                 routes.numbers.insert(address, number);
             }
         }
+        let mut forwarders = BTreeMap::<_, Vec<_>>::new();
         for backend in state.backends().filter(|backend| backend.service != 0) {
             let Ok(node) = u16::try_from(backend.node) else { continue };
+            if !backend.external_backend.is_empty() && gets_traffic(backend) {
+                let key = (backend.service, &backend.external_backend);
+                forwarders.entry(key).or_default().push((backend.number, node));
+            }
             if node == routes.own {
                 let own = (backend.task_id.clone(), backend.ring_state());
                 routes.own_backends.insert(backend.number, own);
@@ -82,7 +93,12 @@ impl Routes {
                 routes.peers.entry(node).and_modify(|peer| peer.backends.push(backend.number));
             }
         }
-        for backend in state.backends().filter(|it| gets_traffic(it) && !it.canary) {
+        routes.forwarders = forwarders.into_values().collect();
+        // Other nodes' forwarders get those nodes' traffic, which may be none.
+        let own = u32::from(routes.own);
+        let compares = |it: &RouteBackend| it.external_backend.is_empty() || it.node == own;
+        for backend in state.backends().filter(|it| gets_traffic(it) && !it.canary && compares(it))
+        {
             if let Some(siblings) = routes.siblings.get_mut(&backend.service) {
                 siblings.extend(u16::try_from(backend.node).map(|node| (backend.number, node)));
             }
@@ -98,6 +114,26 @@ impl Routes {
             self.ejectable.insert(backend.task_id.clone(), task);
             self.siblings.entry(backend.service).or_default();
         }
+    }
+
+    /// Other nodes' forwarders that count as ready though their backend fails some node's check,
+    /// each with its node.
+    pub(crate) fn disputed(
+        &self,
+        tasks: &ByTask,
+        reported: &BTreeMap<u32, Condition>,
+    ) -> Vec<(u32, u16)> {
+        if tasks.is_empty() && reported.is_empty() {
+            return Vec::new();
+        }
+        let condition = |(backend, _): &(u32, u16)| match self.task_of(*backend) {
+            Some(task) => tasks.get(task),
+            None => reported.get(backend),
+        };
+        let fails = Some(&Condition::NotReady);
+        let failing =
+            self.forwarders.iter().filter(|all| all.iter().any(|it| condition(it) == fails));
+        failing.flatten().filter(|it| it.1 != self.own && condition(it) < fails).copied().collect()
     }
 
     /// The id of the task of one of this node's backends.

@@ -12,7 +12,7 @@ use shoal_routing::State;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
 
-use crate::disk;
+use crate::task_state::disk;
 
 /// Changes within this time are written together.
 const DELAY: Duration = Duration::from_millis(200);

@@ -40,6 +40,9 @@ pub(super) struct Scope {
     /// Whether a pidfd of the task's first process follows the sockets.
     #[prost(bool, tag = "5")]
     pub(super) has_process: bool,
+    /// Whether it has a default route from its engine.
+    #[prost(bool, tag = "6")]
+    pub(super) is_routed: bool,
 }
 
 pub(super) async fn send(

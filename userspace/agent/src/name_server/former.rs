@@ -20,7 +20,7 @@ pub(super) fn kill(tasks_dir: &Path) -> io::Result<()> {
             && is_former(pid, tasks_dir)
             && pidfd_send_signal(&process, Signal::KILL).is_ok()
         {
-            tracing::warn!(pid, "killed a former name server, because a handover timed out");
+            tracing::warn!(pid, "killed the previous DNS server, because a handover timed out");
         }
     }
     Ok(())

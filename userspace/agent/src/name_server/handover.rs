@@ -6,13 +6,12 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd as _, AsRawFd as _, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::time::Duration;
 
-use nix::sched::{CloneFlags, setns};
 use shoal_routing::NAME_SERVER_PORT;
 use shoal_shim::read_with_descriptors;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
@@ -20,7 +19,6 @@ use tokio::net::{self, UnixStream};
 use tokio::time::{sleep, timeout};
 
 use super::channel::send_descriptors;
-use crate::resolver::ADDRESS;
 
 /// In the task's directory, which only root can enter.
 const SOCKET: &str = "dns.sock";
@@ -48,12 +46,16 @@ impl Sockets {
     /// # Errors
     /// That server does not respond, or the task listens on [`NAME_SERVER_PORT`] of all its
     /// addresses, which no protocol has.
-    pub(super) async fn open(dir: &Path, netns: &OwnedFd) -> io::Result<(Self, Option<OwnedFd>)> {
+    pub(super) async fn open(
+        dir: &Path,
+        netns: &OwnedFd,
+        ip: Ipv4Addr,
+    ) -> io::Result<(Self, Option<OwnedFd>)> {
         use io::ErrorKind::{ConnectionRefused, NotFound};
         let mut server = match connect(dir).await {
             Ok(server) => server,
             Err(error) if matches!(error.kind(), NotFound | ConnectionRefused) => {
-                return Ok((Self::bind(dir, netns)?, None));
+                return Ok((Self::bind(dir, netns, ip)?, None));
             }
             Err(error) => return Err(error),
         };
@@ -74,16 +76,10 @@ impl Sockets {
     }
 
     /// The task's loopback must be up and lead questions here: port 53 stays free for the task.
-    fn bind(dir: &Path, netns: &OwnedFd) -> io::Result<Self> {
-        // A thread of its own: it ends in the other namespace.
-        let bind = || {
-            setns(netns.as_fd(), CloneFlags::CLONE_NEWNET)?;
-            let address = (ADDRESS, NAME_SERVER_PORT);
-            io::Result::Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?))
-        };
-        let (udp, tcp) = std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().spawn_scoped(scope, bind)?;
-            thread.join().map_err(|_| io::Error::other("a thread ended early"))?
+    fn bind(dir: &Path, netns: &OwnedFd, ip: Ipv4Addr) -> io::Result<Self> {
+        let address = (ip, NAME_SERVER_PORT);
+        let (udp, tcp) = crate::host::netns::inside(netns, || {
+            Ok((UdpSocket::bind(address)?, TcpListener::bind(address)?))
         })?;
         // There is one only after a crash.
         let _ = fs::remove_file(dir.join(SOCKET));

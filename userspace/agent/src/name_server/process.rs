@@ -45,7 +45,7 @@ pub fn main() -> io::Result<()> {
     shoal_shim::priority::give_up();
     priority::raise();
     if let Err(error) = drop_privileges() {
-        tracing::warn!(%error, "it keeps the rights of root");
+        tracing::warn!(%error, "failed to drop root privileges");
     }
     if File::open("/etc/resolv.conf").is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied)
     {
@@ -104,7 +104,8 @@ fn follow(daemon: &UnixStream) -> io::Result<JoinSet<()>> {
             }
             continue;
         }
-        let resolver = Resolver::new(scope.networks, names.subscribe(), &scope.servers);
+        let mut resolver = Resolver::new(scope.networks, names.subscribe(), &scope.servers);
+        resolver.is_routed = scope.is_routed;
         let resolver = Arc::new(resolver.in_stack(&scope.stack));
         resolvers.retain(|_, resolver| resolver.strong_count() > 0);
         resolvers.insert(scope.key, Arc::downgrade(&resolver));

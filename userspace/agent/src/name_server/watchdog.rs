@@ -33,7 +33,7 @@ pub(super) async fn failure(mut server: impl AsyncRead + Unpin) -> io::Error {
     while left > 0 {
         match timeout(INTERVAL, server.read_u8()).await {
             Ok(Ok(_)) => left = MISSED_MAX,
-            Ok(Err(_)) => return io::Error::other("it has closed its channel"),
+            Ok(Err(_)) => return io::Error::other("its heartbeat connection was closed"),
             Err(_) => left -= 1,
         }
     }

@@ -69,7 +69,7 @@ impl Message {
                 let conditions = conditions.iter().map(|condition| match condition {
                     None => 0,
                     Some(Condition::Ejected) => 1,
-                    Some(Condition::Draining | Condition::Drained) => 2,
+                    Some(Condition::Draining | Condition::Drained | Condition::Standby) => 2,
                     Some(Condition::Ended) => 3,
                     Some(Condition::Closed) => 4,
                     Some(Condition::NotReady | Condition::Unproven) => 5,

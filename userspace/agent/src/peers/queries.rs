@@ -16,6 +16,10 @@ const ROUND_ROBIN_INTERVAL: Duration = Duration::from_millis(500);
 /// After a notice, an unanswered query is repeated after each of these.
 const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_millis(200), Duration::from_millis(400), Duration::from_millis(800)];
+/// Between two queries of a node with a [disputed](Routes::disputed) forwarder.
+const DISPUTE_INTERVAL: Duration = Duration::from_secs(1);
+/// Without a response for so long, that forwarder counts as not ready.
+const DISPUTE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Nodes that are asked in one turn.
 const IN_TURN: usize = 16;
 
@@ -30,6 +34,8 @@ pub(super) struct Queries {
     asked: BTreeMap<u16, BTreeMap<u64, Vec<u32>>>,
     /// By node, the conditions that it has reported.
     reported: BTreeMap<u16, BTreeMap<u32, Condition>>,
+    /// The nodes with disputed forwarders: when to ask again, and since when a response is missing.
+    disputes: BTreeMap<u16, (Duration, Option<Duration>)>,
     /// Another node has routes that this one has missed.
     is_behind: bool,
     again_at: Duration,
@@ -121,6 +127,7 @@ impl Queries {
         let asked = self.asked.get_mut(&node).and_then(|asked| asked.remove(&round));
         let Some(backends) = asked else { return };
         self.is_behind |= is_ahead;
+        self.disputes.entry(node).and_modify(|(_, missing_since)| *missing_since = None);
         let reported = self.reported.entry(node).or_default();
         for (backend, condition) in backends.into_iter().zip(conditions) {
             match condition {
@@ -129,6 +136,22 @@ impl Queries {
             };
         }
         self.reported.retain(|_, reported| !reported.is_empty());
+    }
+
+    /// Has the nodes of disputed forwarders asked, and returns the forwarders of those that do not
+    /// respond: a node whose daemon is stopped answers probes, but checks no backend.
+    pub(super) fn unconfirmed(&mut self, disputed: &[(u32, u16)], now: Duration) -> Vec<u32> {
+        self.disputes.retain(|node, _| disputed.iter().any(|it| it.1 == *node));
+        let unconfirmed = disputed.iter().filter(|(_, node)| {
+            let (again_at, missing_since) = self.disputes.entry(*node).or_default();
+            if *again_at <= now {
+                *again_at = now + DISPUTE_INTERVAL;
+                missing_since.get_or_insert(now);
+                self.noticed.insert(*node, (now, 0));
+            }
+            missing_since.is_some_and(|since| now >= since + DISPUTE_TIMEOUT)
+        });
+        unconfirmed.map(|it| it.0).collect()
     }
 
     /// All reported conditions, by backend number.

@@ -164,8 +164,8 @@ impl Watcher {
                     self.findings.detector.lock().unsent(node, true);
                     if !std::mem::replace(&mut self.told_blocked, true) {
                         warn!(
-                            "this host's firewall refuses probes of other nodes, so it cannot tell \
-                             when one dies: allow outgoing packets to port {}/udp",
+                            "this host's firewall blocks probes of other nodes, so it cannot \
+                             detect node failures: allow outgoing packets to port {}/udp",
                             self.own.port()
                         );
                     }
@@ -178,11 +178,11 @@ impl Watcher {
         }
         due.notices.into_iter().for_each(|node| self.notify_all(node));
         self.announce(now);
+        self.publish(now);
         let has_manager = self.wiring.alone_since.borrow().is_none();
         for (node, query) in self.queries.due(&self.routes, has_manager, now) {
             let _ = self.send(node, &query);
         }
-        self.publish(now);
         if self.routes.own == 0 {
             now + RETRY
         } else if self.routes.peers.is_empty() {
@@ -322,7 +322,11 @@ impl Watcher {
             true => Some(Unhealthy::ShuttingDown),
             false => is_stale.then_some(Unhealthy::Stale),
         };
-        let local_view = LocalView { nodes, backends: self.queries.conditions(), unhealthy };
+        let mut backends = self.queries.conditions();
+        let disputed = self.routes.disputed(&self.wiring.conditions.borrow(), &backends);
+        let unconfirmed = self.queries.unconfirmed(&disputed, now);
+        backends.extend(unconfirmed.into_iter().map(|it| (it, Condition::NotReady)));
+        let local_view = LocalView { nodes, backends, unhealthy };
         if *self.wiring.local_view.borrow() != local_view {
             self.wiring.local_view.send_replace(local_view);
         }

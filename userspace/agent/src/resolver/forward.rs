@@ -11,7 +11,7 @@ use tokio::net;
 use tokio::time::timeout;
 
 use super::serving;
-use crate::host_dns::HostDns;
+use crate::host::host_dns::HostDns;
 
 /// Servers that a question goes to, one after the other.
 const SERVERS_MAX: usize = 3;
@@ -34,8 +34,8 @@ pub(super) async fn ask_each(servers: &[SocketAddr], request: &Request) -> Optio
                     break;
                 }
             }
-            Ok(Err(error)) => tracing::debug!(%server, %error, "no answer from a name server"),
-            Err(_) => tracing::debug!(%server, "a name server does not answer"),
+            Ok(Err(error)) => tracing::debug!(%server, %error, "upstream DNS query failed"),
+            Err(_) => tracing::debug!(%server, "an upstream DNS server does not respond"),
         }
     }
     last
@@ -61,7 +61,7 @@ pub(super) async fn ask(server: SocketAddr, request: &Request) -> io::Result<Mes
         let length = socket.recv(&mut reply).await?;
         // Whatever else comes here is somebody's guess: the answer may still be on its way.
         match read_reply(request, &reply[..length]) {
-            Err(error) => tracing::debug!(%server, %error, "passed over"),
+            Err(error) => tracing::debug!(%server, %error, "ignoring an invalid DNS response"),
             answer => return answer,
         }
     }
@@ -77,7 +77,7 @@ pub(super) fn read_reply(request: &Request, reply: &[u8]) -> io::Result<Message>
         || reply.metadata.message_type != MessageType::Response
         || !is_asked
     {
-        return Err(io::Error::other("this is no answer to the question"));
+        return Err(io::Error::other("the DNS response does not match the query"));
     }
     Ok(reply)
 }

@@ -92,7 +92,7 @@ async fn datagrams(
         let (length, client) = match received {
             Ok(received) => received,
             Err(error) => {
-                tracing::debug!(%error, "a task's name server hears nothing");
+                tracing::debug!(%error, "failed to receive a task's DNS query");
                 sleep(RETRY_INTERVAL).await;
                 continue;
             }
@@ -119,7 +119,7 @@ async fn send(socket: &net::UdpSocket, client: SocketAddr, answer: Option<Vec<u8
     if let Some(answer) = answer
         && let Err(error) = socket.send_to(&answer, client).await
     {
-        tracing::debug!(%error, "a task did not get its answer");
+        tracing::debug!(%error, "failed to send a DNS response to a task");
     }
 }
 
@@ -144,12 +144,12 @@ async fn connections(
                 let (resolver, stop) = (Arc::clone(&resolver), end.clone());
                 open.spawn(async move {
                     if let Err(error) = converse(stream, &resolver, stop).await {
-                        tracing::debug!(%error, "a task's connection to its name server ends");
+                        tracing::debug!(%error, "a task's DNS connection closed");
                     }
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "a task's name server takes no connection");
+                tracing::debug!(%error, "failed to accept a task's DNS connection");
                 sleep(RETRY_INTERVAL).await;
             }
         }

@@ -60,7 +60,7 @@ impl Resolver {
 pub(super) fn decode(asked: &[u8], by: Protocol) -> Option<Request> {
     // The socket tells which task asks, so the source is of no use.
     let request = Request::from_bytes(asked.to_vec(), (ADDRESS, 0).into(), by)
-        .inspect_err(|error| tracing::debug!(%error, "a task's question cannot be read"))
+        .inspect_err(|error| tracing::debug!(%error, "cannot parse a task's DNS query"))
         .ok()?;
     // The response repeats the query's bytes. A pointer in them can only lead into the header,
     // which the response changes.
@@ -89,7 +89,7 @@ pub(super) async fn send(
         &answer.additionals,
     );
     to.send_response(response).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, "an answer cannot be encoded");
+        tracing::debug!(%error, "cannot encode a DNS response");
         let mut metadata = answer.metadata;
         metadata.response_code = ResponseCode::ServFail;
         Header { metadata, counts: HeaderCounts::default() }.into()

@@ -1,9 +1,8 @@
 //! What a task's monitors have found, as the rings and the task's status express it.
 
-use shoal_api::{TaskCondition, TaskStatus};
+use shoal_api::compat::NOT_ACCEPTING;
+use shoal_api::{ErrorReason, TaskCondition, TaskStatus};
 use shoal_routing::Condition;
-
-const NOT_ACCEPTING: &str = "the task does not accept connections on port ";
 
 /// The default is a task that serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -14,6 +13,8 @@ pub(crate) struct Findings {
     pub(crate) not_ready: Option<String>,
     /// Which published port it has never opened, in words.
     pub(crate) unopened: Option<String>,
+    /// It had opened none of them, but another one.
+    pub(crate) has_wrong_port: bool,
     /// A published port that it has closed.
     pub(crate) closed: Option<u16>,
     /// A port whose accept queue does not move. That alone ejects no task.
@@ -26,17 +27,26 @@ impl Findings {
     /// Those of an earlier daemon.
     pub(crate) fn recall(status: &TaskStatus) -> Self {
         let err = Some(status.err.clone()).filter(|it| !it.is_empty());
-        let port = || status.err.strip_prefix(NOT_ACCEPTING)?.strip_suffix("/tcp")?.parse().ok();
         let none = Self::default();
-        match (status.condition(), port()) {
+        match (status.condition(), status.port_not_accepting()) {
             (TaskCondition::NotReady, _) => Self { not_ready: err, ..none },
             (TaskCondition::Ejected, _) => {
                 Self { outlier: err.map(|it| (Condition::Ejected, it)), ..none }
             }
             // The first reading tells whether it was only stalled.
             (_, Some(port)) => Self { closed: Some(port), ..none },
-            (_, None) => Self { unopened: err, ..none },
+            (_, None) => Self {
+                unopened: err,
+                has_wrong_port: status.reason() == ErrorReason::WrongTargetPort,
+                ..none
+            },
         }
+    }
+
+    /// The typed form of the status's error.
+    pub(crate) fn reason(&self) -> ErrorReason {
+        let is_wrong = self.has_wrong_port && self.unopened.is_some();
+        if is_wrong { ErrorReason::WrongTargetPort } else { ErrorReason::default() }
     }
 
     /// For the rings.

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use shoal_api::{PortConfig, Protocol};
 use shoal_routing::outlier::Queue;
 
-use crate::sock_diag::SockDiag;
+use crate::host::sock_diag::SockDiag;
 
 /// Published ports that are watched, and as many others.
 const PORTS_MAX: usize = 8;
@@ -38,6 +38,20 @@ impl Listeners {
         let ports = ports.filter_map(|it| u16::try_from(it.target_port).ok()).take(PORTS_MAX);
         let published = ports.map(|port| (port, closed == Some(port))).collect();
         Ok(Self { socket: SockDiag::open(netns)?, address, published, others: BTreeMap::new() })
+    }
+
+    /// For a task that has listened on its published ports: if it has none of them open, it closed
+    /// them while no daemon ran.
+    pub(super) fn recall_open(&mut self) {
+        // The dump is slow, but also shows sockets that are bound to another address.
+        if !self.published.is_empty()
+            && self.read().0.is_empty()
+            && let Ok(all) = self.socket.listeners()
+            && !all.into_iter().any(|(port, _)| self.published.contains_key(&port))
+            && let Some(was_open) = self.published.values_mut().next()
+        {
+            *was_open = true;
+        }
     }
 
     /// Finds the ports that are not published.

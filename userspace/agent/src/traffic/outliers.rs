@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use super::findings::Findings;
 use super::listeners::Listeners;
 use crate::kernel::Routes;
-use crate::observations::now_ns;
 use crate::peers::{Peers, Survey};
+use crate::task_state::observations::now_ns;
 use crate::usage::MeasuredTasks;
 
 /// Between two searches for a task's listening sockets, while it gets connections: usually, and
@@ -22,7 +22,8 @@ const DISCOVERY_INTERVALS: [Duration; 2] = [Duration::from_secs(10), Duration::f
 
 pub(super) struct OutlierMonitor {
     pub(super) task_id: String,
-    pub(super) listeners: Listeners,
+    /// `None` for a forwarder.
+    pub(super) listeners: Option<Listeners>,
     pub(super) peers: Peers,
     pub(super) measured: MeasuredTasks,
     pub(super) routes: watch::Receiver<Arc<Routes>>,
@@ -78,9 +79,9 @@ impl OutlierMonitor {
         let discovers =
             (is_ejected || attempts != discovered.attempts) && at >= discovered.at + interval;
         if discovers {
-            self.listeners.discover();
+            self.listeners.iter_mut().for_each(Listeners::discover);
         }
-        let (queues, closed) = self.listeners.read();
+        let (queues, closed) = self.listeners.as_mut().map(Listeners::read).unwrap_or_default();
         let reading = Reading {
             at,
             attempts,
@@ -88,7 +89,8 @@ impl OutlierMonitor {
             resets: counts[ConnectionEvent::TaskReset],
             listeners: queues.len(),
             queue: queues.into_iter().max_by_key(|queue| queue.waiting).unwrap_or_default(),
-            loss: self.peers.loss(),
+            // A forwarder's traffic does not cross to other nodes.
+            loss: if self.listeners.is_some() { self.peers.loss() } else { 0 },
         };
         if discovers {
             *discovered = reading;

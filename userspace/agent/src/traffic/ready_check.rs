@@ -1,10 +1,11 @@
 //! Runs a task's readiness check.
 //!
 //! Probes start inside the task's network namespace and go to its own address. So they need no tool
-//! in the image, reach nothing that the task could not, and are not counted as its traffic.
+//! in the image, reach nothing that the task could not, and are not counted as its traffic. A
+//! forwarder's go from the host to its external backend.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -21,10 +22,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::findings::Findings;
-use crate::netns;
+use crate::host::netns;
 
 /// The longest interval until the first result, so that a long one does not delay a task's start.
 const START_INTERVAL: Duration = Duration::from_millis(500);
+const ROUTE_INTERVAL: Duration = Duration::from_secs(1);
 /// Another cause of failure is reported after this time at the earliest: each is a write to Raft.
 const CAUSE_LIFETIME: Duration = Duration::from_secs(10);
 /// The most that is read of a response's header, and of its body.
@@ -34,11 +36,12 @@ pub(super) struct ReadyCheck {
     options: ReadinessCheck,
     probe: Probe,
     target: SocketAddr,
-    netns: OwnedFd,
+    /// `None` for the host's.
+    netns: Option<OwnedFd>,
 }
 
 impl ReadyCheck {
-    pub(super) fn of(task: &Task, address: Ipv4Addr, netns: OwnedFd) -> Option<Self> {
+    pub(super) fn of(task: &Task, address: IpAddr, netns: Option<OwnedFd>) -> Option<Self> {
         let options = task.readiness()?.clone();
         let probe: Probe = options.probe.parse().ok()?;
         let target = (address, probe.port(&task.ports)?).into();
@@ -52,7 +55,11 @@ impl ReadyCheck {
         let (mut streak, mut told_at) = ((true, 0_u32), Instant::now());
         loop {
             let began = Instant::now();
-            match netns::inside(&self.netns, TcpSocket::new_v4) {
+            match self.socket() {
+                // The host has no IPv6.
+                Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
+                    tell(&findings, Some(format!("not ready: {error}")), Duration::ZERO);
+                }
                 // That says nothing about the task.
                 Err(error) => tracing::debug!(%error, "cannot open a socket for a readiness check"),
                 Ok(socket) => {
@@ -73,6 +80,22 @@ impl ReadyCheck {
         }
     }
 
+    fn socket(&self) -> io::Result<TcpSocket> {
+        match &self.netns {
+            Some(netns) => netns::inside(netns, TcpSocket::new_v4),
+            None if self.target.is_ipv4() => TcpSocket::new_v4(),
+            None => TcpSocket::new_v6(),
+        }
+    }
+
+    /// A server that checks the host's name cannot list its tasks' addresses.
+    fn host(&self) -> String {
+        match self.netns {
+            Some(_) => format!("localhost:{}", self.target.port()),
+            None => self.target.to_string(),
+        }
+    }
+
     async fn attempt(&self, socket: TcpSocket) -> Result<(), String> {
         let (limit, mut status) = (self.options.timeout(), None);
         let exchange = async {
@@ -83,7 +106,7 @@ impl ReadyCheck {
             }
             match &self.probe {
                 Probe::Tcp(_) => Ok(()),
-                Probe::Http(port, path) => get(stream, *port, path, &mut status).await,
+                Probe::Http(_, path) => get(stream, self.host(), path, &mut status).await,
             }
         };
         let why = match (timeout_at(Instant::now() + limit, exchange).await, status) {
@@ -94,6 +117,17 @@ impl ReadyCheck {
             (Err(_), None) => format!("timeout after {limit:?}"),
         };
         Err(format!("not ready: {why} (--ready {})", self.probe))
+    }
+}
+
+/// For an external backend without a TCP port: the host must have a route to it. Sends nothing.
+pub(super) async fn check_route(server: IpAddr, findings: watch::Sender<Findings>) {
+    let any: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    loop {
+        let routed = UdpSocket::bind((any, 0)).and_then(|socket| socket.connect((server, 9)));
+        tell(&findings, routed.err().map(|it| format!("not ready: {}", it.kind())), Duration::ZERO);
+        sleep_until(Instant::now() + ROUTE_INTERVAL).await;
     }
 }
 
@@ -111,10 +145,14 @@ fn tell(findings: &watch::Sender<Findings>, failure: Option<String>, since: Dura
 }
 
 /// Sets the status as soon as it is known. The body is read only to spare the server a reset.
-async fn get(stream: TcpStream, port: u16, path: &str, status: &mut Option<u16>) -> io::Result<()> {
+async fn get(
+    stream: TcpStream,
+    host: String,
+    path: &str,
+    status: &mut Option<u16>,
+) -> io::Result<()> {
     let request = Request::get(path)
-        // A server that checks the host's name cannot list its tasks' addresses.
-        .header(HOST, format!("localhost:{port}"))
+        .header(HOST, host)
         .header(USER_AGENT, "shoal-readiness")
         .header(ACCEPT, "*/*")
         .header(CONNECTION, "close")

@@ -78,7 +78,7 @@ impl FlowLog {
         &self,
         filter: FlowFilter,
     ) -> Result<mpsc::Receiver<Result<FlowsResponse, String>>, String> {
-        let meter = self.tasks.meter.clone().ok_or("this node's data plane logs nothing")?;
+        let meter = self.tasks.meter.clone().ok_or("this node's data plane has no flow log")?;
         let mut subscribers = self.subscribers.lock();
         if subscribers.is_none() {
             let log = self.clone();
@@ -88,7 +88,8 @@ impl FlowLog {
         let subscribers = subscribers.get_or_insert_default();
         if subscribers.len() == SUBSCRIBERS_MAX {
             return Err(format!(
-                "{SUBSCRIBERS_MAX} commands log this node's flows already: end one"
+                "this node has reached its limit of {SUBSCRIBERS_MAX} flow log subscribers: stop \
+                 one"
             ));
         }
         let (to, responses) = mpsc::channel(QUEUE);
@@ -130,12 +131,21 @@ impl FlowLog {
             for subscriber in subscribers {
                 let mut wanted = records.iter().filter_map(|record| {
                     let event = *ConnectionEvent::ALL.get(record.event as usize)?;
-                    let place = places.get(&TaskKey::of(&record.key))?;
-                    subscriber.filter.takes(record, event, place).then_some((record, event, place))
+                    let place = places.get(&TaskKey::of(&record.key));
+                    let service = match place {
+                        Some(place) => &place.service,
+                        None if TaskKey::of(&record.key) != TaskKey::NONE => return None,
+                        None if record.key.task_port == 0 => {
+                            routes.frontends.at_published_port(destination(record))?
+                        }
+                        None => routes.frontends.at_virtual_ip(destination(record).ip())?,
+                    };
+                    let is_wanted = subscriber.filter.takes(record, event, service);
+                    is_wanted.then_some((record, event, (service, place)))
                 });
                 let shown = wanted.by_ref().take(EVENTS_MAX);
                 let events = shown
-                    .map(|(record, event, place)| self.event(record, event, place, &routes))
+                    .map(|(record, event, target)| self.event(record, event, target, &routes))
                     .collect();
                 let lost = lost + wanted.count() as u64;
                 subscriber.tell(events, lost, now);
@@ -161,20 +171,22 @@ impl FlowLog {
                 places.insert(*key, Place { id, name, service, seen_at: now });
             }
         }
-        let events =
-            |place: &Place| subscribers.iter().fold(0, |all, it| all | it.filter.events(place));
-        places.iter().map(|(key, place)| (*key, events(place))).filter(|(_, it)| *it != 0).collect()
+        let events = |place: &Place| {
+            subscribers.iter().fold(0, |all, it| all | it.filter.events(&place.service))
+        };
+        let refusals = subscribers.first().map(|_| (TaskKey::NONE, ConnectionEvent::Refused.bit()));
+        let of_tasks = places.iter().map(|(key, place)| (*key, events(place)));
+        of_tasks.filter(|(_, it)| *it != 0).chain(refusals).collect()
     }
 
     fn event(
         &self,
         record: &FlowRecord,
         event: ConnectionEvent,
-        place: &Place,
+        (service, place): (&str, Option<&Place>),
         routes: &Routes,
     ) -> FlowEvent {
         let FlowRecord { key, flow, time_ns, handshake_micros, .. } = *record;
-        let end = |address, port| SocketAddr::new(ip(address), u16::from_be(port)).to_string();
         let ingress_node = match routes.peers.get(&flow.node) {
             Some(peer) => &peer.name,
             None if flow.node == routes.own => &*self.node_name,
@@ -183,6 +195,7 @@ impl FlowLog {
         let event = match event {
             ConnectionEvent::Attempted => "attempted",
             ConnectionEvent::Accepted => "accepted",
+            ConnectionEvent::Refused if place.is_none() => "no-task",
             ConnectionEvent::Refused => "refused",
             ConnectionEvent::Closed => "closed",
             ConnectionEvent::ClientReset => "client-reset",
@@ -192,15 +205,19 @@ impl FlowLog {
         FlowEvent {
             time_ns,
             event: event.to_owned(),
-            service: place.service.clone(),
-            task: place.name.clone(),
-            task_id: place.id.clone(),
-            client: end(key.client, flow.client_port),
-            destination: end(flow.frontend, flow.frontend_port),
+            service: service.to_owned(),
+            task: place.map(|it| it.name.clone()).unwrap_or_default(),
+            task_id: place.map(|it| it.id.clone()).unwrap_or_default(),
+            client: SocketAddr::new(ip(key.client), u16::from_be(flow.client_port)).to_string(),
+            destination: destination(record).to_string(),
             ingress_node: ingress_node.to_owned(),
             handshake_ns: u64::from(handshake_micros) * 1_000,
         }
     }
+}
+
+fn destination(FlowRecord { flow, .. }: &FlowRecord) -> SocketAddr {
+    SocketAddr::new(ip(flow.frontend), u16::from_be(flow.frontend_port))
 }
 
 fn ip(address: [u8; 16]) -> IpAddr {
@@ -208,19 +225,19 @@ fn ip(address: [u8; 16]) -> IpAddr {
 }
 
 impl FlowFilter {
-    /// The bits of the events that it wants of a task.
-    fn events(&self, place: &Place) -> u32 {
+    /// The bits of the events that it wants of a service.
+    fn events(&self, service: &str) -> u32 {
         use ConnectionEvent::{Accepted, ClientReset, Closed, Refused, Stale, TaskReset};
         let failures = Refused.bit() | ClientReset.bit() | TaskReset.bit() | Stale.bit();
-        match self.services.is_empty() || self.services.contains(&place.service) {
+        match self.services.is_empty() || self.services.iter().any(|it| it == service) {
             true if self.failed => failures,
             true => failures | Accepted.bit() | Closed.bit(),
             false => 0,
         }
     }
 
-    fn takes(&self, record: &FlowRecord, event: ConnectionEvent, place: &Place) -> bool {
-        self.events(place) & event.bit() != 0
+    fn takes(&self, record: &FlowRecord, event: ConnectionEvent, service: &str) -> bool {
+        self.events(service) & event.bit() != 0
             && self.client.is_none_or(|network| network.contains(ip(record.key.client)))
     }
 }

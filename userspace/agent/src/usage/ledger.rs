@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::tasks::{Ended, Measured, State};
 use super::totals::Totals;
-use crate::disk;
+use crate::task_state::disk;
 
 /// How long a service keeps its series after its last task on this node, for the last scrapes.
 const LINGER: Duration = Duration::from_secs(5 * 60);
@@ -112,7 +112,7 @@ impl Ledger {
         match disk::replace(&self.file, &text) {
             Ok(()) => self.is_saved = true,
             Err(error) => {
-                tracing::debug!(%error, "services' counters will restart with the daemon");
+                tracing::debug!(%error, "service counters will reset when the daemon restarts");
             }
         }
     }

@@ -35,8 +35,8 @@ pub(crate) async fn report(sampler: Sampler, mut client: DispatcherClient<Channe
                 Ok(Err(status)) if status.code() == Code::Unimplemented => {
                     std::future::pending::<()>().await;
                 }
-                Ok(Err(status)) => tracing::debug!(%status, "a sample was not taken"),
-                Err(_late) => tracing::debug!("a sample was not answered"),
+                Ok(Err(status)) => tracing::debug!(%status, "a usage report was rejected"),
+                Err(_late) => tracing::debug!("a usage report timed out"),
             }
         }
         sleep(wanted.max(cost * CPU_SHARE).clamp(PERIOD_MIN, PERIOD_MAX)).await;

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use ipnetwork::IpNetwork;
 use shoal_api::{Predefined, Task};
 use shoal_routing::keys::address_bytes;
-use shoal_routing::meter::{Meter, TaskKey};
+use shoal_routing::meter::{Forwarded, Meter, TaskKey};
 
 use super::totals::{Total, Totals};
 
@@ -28,6 +28,8 @@ pub(super) struct Source {
     process: PathBuf,
     /// On the host's network, the counters of its namespace are not its own.
     has_network: bool,
+    /// It has neither a process nor a namespace.
+    is_forwarder: bool,
     cgroup: Option<PathBuf>,
 }
 
@@ -51,12 +53,23 @@ impl Source {
         let cgroup =
             cgroup_of(&process).filter(|it| Some(it) != cgroup_of("/proc/self".as_ref()).as_ref());
         let has_network = task.predefined_network() != Some(Predefined::Host);
-        Self { keys: keys.collect(), process, has_network, cgroup }
+        Self {
+            keys: keys.collect(),
+            process,
+            has_network,
+            is_forwarder: task.is_forwarder(),
+            cgroup,
+        }
     }
 
     /// Everything, from a task whose process is there.
     pub(super) fn read(&self, meter: Option<&dyn Meter>) -> Reading {
         let mut reading = Reading { totals: self.lasting(meter), ..Reading::default() };
+        if self.is_forwarder {
+            let vanished = self.forwarded(meter).map(|it| it.vanished).sum();
+            let unended = reading.totals.unended().max(0).cast_unsigned();
+            return Reading { established: Some(unended.saturating_sub(vanished)), ..reading };
+        }
         if self.has_network {
             let snmp = read(self.process.join("net/snmp")).unwrap_or_default();
             let [established, segments, retransmits] =
@@ -78,7 +91,16 @@ impl Source {
         for connections in self.keys.iter().filter_map(|key| meter?.connections(*key)) {
             totals.count(&connections);
         }
+        for Forwarded { bytes: [received, sent], .. } in self.forwarded(meter) {
+            totals[Total::ReceivedBytes] += received;
+            totals[Total::SentBytes] += sent;
+        }
         totals
+    }
+
+    fn forwarded(&self, meter: Option<&dyn Meter>) -> impl Iterator<Item = Forwarded> {
+        let meter = meter.filter(|_| self.is_forwarder);
+        self.keys.iter().filter_map(move |key| meter?.forwarded(*key))
     }
 
     /// The counters that outlast the task's process.

@@ -10,7 +10,7 @@ use shoal_routing::meter::Meter;
 
 use super::drift::Drift;
 use super::source::{Reading, Source};
-use super::totals::Totals;
+use super::totals::{Total, Totals};
 
 /// All of them; clones share them.
 #[derive(Clone, Debug, Default)]
@@ -115,6 +115,21 @@ impl MeasuredTasks {
     pub(crate) fn connections(&self, task_id: &str) -> Totals {
         let source = self.state.lock().running.get(task_id).and_then(|task| task.source.clone());
         source.map(|source| source.connections(self.meter.as_deref())).unwrap_or_default()
+    }
+
+    /// A forwarder's connections that were not seen to end, and its bytes until now.
+    pub(crate) fn activity(&self, task_id: &str) -> (u64, u64) {
+        let totals = self.connections(task_id);
+        (
+            totals.unended().max(0).cast_unsigned(),
+            totals[Total::ReceivedBytes] + totals[Total::SentBytes],
+        )
+    }
+
+    /// Of those connections, the ones that have not timed out, as of the last sweep.
+    pub(crate) fn established(&self, task_id: &str) -> u64 {
+        let source = self.state.lock().running.get(task_id).and_then(|task| task.source.clone());
+        source.and_then(|it| it.read(self.meter.as_deref()).established).unwrap_or(0)
     }
 
     /// Reads all tasks. Their loops can go on meanwhile.

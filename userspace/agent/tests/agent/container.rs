@@ -224,8 +224,8 @@ async fn a_named_volume_begins_as_the_image_has_it_and_outlives_its_tasks() {
     )
     .await;
     for (id, subpath, reason) in [
-        ("out", "out", "it leads out of the volume"),
-        ("up", "../..", "it leads out of the volume"),
+        ("out", "out", "it resolves to a path outside the volume"),
+        ("up", "../..", "it resolves to a path outside the volume"),
         ("none", "none", "no such file or directory"),
     ] {
         let err = format!("preparing container failed: cannot access path {subpath}: {reason}");
@@ -306,6 +306,10 @@ async fn an_init_reaps_orphans_passes_signals_on_and_cannot_be_looked_into() {
     let err =
         "starting container failed: exec: \"/no/such\": stat /no/such: no such file or directory";
     assert_eq!((status.state(), status.err.as_str()), (TaskState::Failed, err));
+    let text = "readlink /proc/1/exe; (echo >> /proc/1/exe) 2> /dev/null || echo sealed";
+    let tracer = container("t4", text, |it| (it.init, it.cap_add) = (Some(true), words(&["ALL"])));
+    run(&node, &manager, tracer).await;
+    assert_eq!(node.output("t4"), "/init\nsealed\n");
     // Killed from inside: the code is the command's.
     let killed = container("t3", "kill -9 $$", |it| it.init = Some(true));
     let (status, _) = run(&node, &manager, killed).await;
@@ -426,7 +430,7 @@ async fn a_task_that_takes_more_than_its_limits_harms_nobody_else() {
     // Processes: a fork bomb, which the kernel stops.
     let pids = ResourceLimits { pids: 20, ..ResourceLimits::default() };
     let bomb = "trap 'exit 7' USR1; echo up; b() { b | b & }; b 2> /dev/null; \
-                while :; do read -t 1 x < /dev/null; done";
+                while :; do read x < /dev/null; done";
     manager.put(limited("bomb", bomb, pids));
     eventually("it is up", || node.output("bomb").contains("up").then_some(())).await;
     let directory = node.controller("pids", "bomb").unwrap();
@@ -566,7 +570,7 @@ async fn a_task_runs_once_its_check_succeeds_and_fails_when_it_does_so_no_more()
 
     signal(pid, Signal::SIGUSR1);
     let failed = manager.reached("checked", TaskState::Failed).await;
-    assert_eq!(failed.err, "unhealthy container: health check ended with 3: no");
+    assert_eq!(failed.err, "unhealthy container: health check exited with code 3: no");
     eventually("it is stopped", || (!alive(pid)).then_some(())).await;
 
     // One that cannot be made is a failure, too.
@@ -582,7 +586,10 @@ async fn a_task_runs_once_its_check_succeeds_and_fails_when_it_does_so_no_more()
     }));
     let failed = manager.reached("unchecked", TaskState::Failed).await;
     let reason = "exec: \"/no/such/check\": stat /no/such/check: no such file or directory";
-    assert_eq!(failed.err, format!("unhealthy container: health check ended with 126: {reason}"));
+    assert_eq!(
+        failed.err,
+        format!("unhealthy container: health check exited with code 126: {reason}")
+    );
 }
 
 #[tokio::test]

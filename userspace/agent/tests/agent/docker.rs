@@ -347,7 +347,7 @@ async fn a_task_runs_while_its_check_succeeds() {
     let pid = host.manager.reached("t1", TaskState::Running).await.pid;
     signal(pid, Signal::SIGUSR1);
     let failed = host.manager.reached("t1", TaskState::Failed).await;
-    assert_eq!(failed.err, "unhealthy container: health check ended with 3: no");
+    assert_eq!(failed.err, "unhealthy container: health check exited with code 3: no");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

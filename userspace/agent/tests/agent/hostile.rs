@@ -106,11 +106,15 @@ pub async fn fill(disk: &StateDisk, manager: &Manager) {
     begin("small", "head -c 1000000 /dev/zero > /x");
     let small = manager.reached("small", TaskState::Running).await.pid;
     let tries = [
-        ("bytes", "cat /dev/zero > /x", "was nearly full, and the task had written most: "),
+        (
+            "bytes",
+            "cat /dev/zero > /x",
+            "was nearly full, and the task had the highest disk usage: ",
+        ),
         (
             "files",
             "i=0; while true > /tmp$i; do i=$((i+1)); done",
-            "could hold few more files, and the task had made most: ",
+            "was nearly out of inodes, and the task had created the most files: ",
         ),
     ];
     for (id, script, expected) in tries {

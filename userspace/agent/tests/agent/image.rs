@@ -210,7 +210,7 @@ async fn an_images_own_check_counts_unless_the_service_has_another_or_none() {
     put("own", None);
     put("none", Some("NONE"));
     let failed = manager.reached("own", TaskState::Failed).await;
-    assert_eq!(failed.err, "unhealthy container: health check ended with 3: ill");
+    assert_eq!(failed.err, "unhealthy container: health check exited with code 3: ill");
     manager.reached("none", TaskState::Running).await;
 }
 
@@ -230,7 +230,7 @@ async fn an_image_that_cannot_run_is_one_sentence_in_the_tasks_error() {
     assert_eq!((status.state(), &*status.err), (TaskState::Rejected, text));
     // Nobody listens at the loopback's port 1.
     let (status, _) = ended(&node, &manager, of("away", "127.0.0.1:1/web", |_| {})).await;
-    let begin = "No such image: 127.0.0.1:1/web:latest: registry 127.0.0.1:1 does not answer: ";
+    let begin = "No such image: 127.0.0.1:1/web:latest: registry 127.0.0.1:1 does not respond: ";
     assert!(status.err.starts_with(begin), "{status:?}");
     assert_eq!(status.state(), TaskState::Rejected);
 }

@@ -368,7 +368,7 @@ async fn a_killed_shim_takes_its_task_along_and_is_reported() {
     signal(parent.parse().unwrap(), Signal::SIGKILL);
     let status = manager.reached("t1", TaskState::Complete).await;
     assert_eq!(status.state(), TaskState::Failed);
-    assert_eq!(status.err, "the task's shim died before it could tell how the task ended");
+    assert_eq!(status.err, "the task's shim died before it recorded the exit status");
     eventually("the task is gone", || (!alive(pid)).then_some(())).await;
 }
 

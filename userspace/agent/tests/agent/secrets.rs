@@ -119,7 +119,7 @@ async fn no_link_leads_a_secret_to_where_the_host_would_see_it() {
     let (err, left) =
         (manager.last_status("mine").unwrap().err, fs::read_dir(path).unwrap().count());
     umount2(path, MntFlags::MNT_DETACH).unwrap();
-    assert!(err.contains("whose mounts the host shares"), "{err}");
+    assert!(err.contains("which has shared mount propagation"), "{err}");
     assert_eq!(left, 0);
 }
 

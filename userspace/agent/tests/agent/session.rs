@@ -147,7 +147,7 @@ async fn managers_hear_how_the_kernel_is_when_that_is_another() {
         let state = manager.state.lock();
         let troubles = state.kernels.iter().map(|kernel| kernel.troubles.join(""));
         let troubles: Vec<_> = troubles.collect();
-        (troubles == ["it refuses its tables: the kernel said no", ""]).then_some(())
+        (troubles == ["failed to update its BPF maps: the kernel said no", ""]).then_some(())
     })
     .await;
 }
@@ -228,7 +228,7 @@ async fn a_task_that_ran_here_and_left_no_trace_is_not_started_again() {
     manager.put(task);
     let status = manager.reached("t1", TaskState::Complete).await;
     assert_eq!(status.state(), TaskState::Failed);
-    assert_eq!(status.err, "the task is gone: the host or its shim stopped");
+    assert_eq!(status.err, "the task was lost: the host or its shim stopped");
 }
 
 #[tokio::test]

@@ -23,11 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Flags and arguments of `shoal address create`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// How the network finds the IPs: arp (one node answers ARP or NDP), route (BIRD or FRR exports
-    /// each node's route), or none (something else sends them to a node).
+    /// How the IPs are announced: arp (one node answers ARP or NDP), route (BIRD or FRR exports
+    /// each node's route), or none (they are routed to a node externally).
     #[arg(long, value_name = "MODE", default_value = "arp", value_parser = announce)]
     announce: Announce,
-    /// Announce only from nodes that meet this, such as node.labels.edge==true. Repeatable.
+    /// Announce only from nodes that meet this constraint, such as node.labels.edge==true.
+    /// Repeatable.
     #[arg(long, value_name = "EXPRESSION")]
     constraint: Vec<String>,
     /// With arp: the interface to announce on [default: the one whose subnet contains the IP].
@@ -41,7 +42,7 @@ pub struct Args {
     detach: bool,
     /// Name of the address.
     name: String,
-    /// IPv4 or IPv6 addresses that no host has.
+    /// IPv4 or IPv6 addresses that are not assigned to any host.
     #[arg(required = true, value_name = "IP", value_parser = address::parse)]
     ips: Vec<IpAddr>,
 }
@@ -92,7 +93,10 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         if is_taken {
             let request = RemoveAddressRequest { address_id: address.id };
             client.control().await?.remove_address(request).await?;
-            bail!("{troubles}\nThe address is removed again. With --detach, it waits for its IPs.");
+            bail!(
+                "{troubles}\nThe address was rolled back. Use --detach to keep it until its \
+                 IPs can be announced."
+            );
         }
         bail!(troubles);
     }

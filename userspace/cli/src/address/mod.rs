@@ -7,13 +7,13 @@ mod standing;
 use clap::Subcommand;
 use serde_json::{Value, json};
 use shoal_api::{Address, PortConfig, RemoveAddressRequest, Task};
+use shoal_docker_model::resolve::resolve;
 
 use self::standing::Reports;
 use crate::client::Client;
 use crate::each::each;
-use crate::inspect::{formatted, with_meta};
+use crate::inspect::formatted;
 use crate::listing::{Format, Listing, Output, short};
-use crate::resolve::resolve;
 use crate::say;
 
 /// Verbs of `shoal address`.
@@ -21,13 +21,13 @@ use crate::say;
 pub enum Verb {
     /// Create floating IPs, and wait until a node announces them.
     ///
-    /// Every node serves published ports on them. Exits with status 1 if no node can announce
-    /// one, or if another host has one; in that case the address is removed again.
+    /// Every node serves published ports on them. Exits with status 1 if no node can announce one,
+    /// or on an IP address conflict; in that case the address is removed again.
     Create(create::Args),
     /// List floating IPs and the nodes that announce them.
     #[command(visible_alias = "list")]
     Ls(Output),
-    /// Show details of addresses, and each node's part in announcing them, as JSON.
+    /// Show details of addresses, and each node's announcement role, as JSON.
     Inspect {
         /// Output format: json, or a Go template such as '{{.Spec.Name}}'.
         #[arg(short, long, value_name = "FORMAT")]
@@ -36,7 +36,7 @@ pub enum Verb {
         #[arg(required = true, value_name = "ADDRESS")]
         addresses: Vec<String>,
     },
-    /// Remove addresses on which no service publishes a port of its own.
+    /// Remove addresses on which no service explicitly publishes a port.
     #[command(visible_alias = "remove")]
     Rm {
         /// IDs or names.
@@ -122,7 +122,7 @@ fn document(address: &Address, reports: &Reports) -> Value {
         },
         "Status": address.ips().map(status).collect::<Vec<_>>(),
     });
-    with_meta(&address.id, address.meta.as_ref(), rest)
+    shoal_docker_model::document::object(&address.id, address.meta.as_ref(), rest)
 }
 
 async fn rm(client: &Client, words: &[String]) -> anyhow::Result<()> {
@@ -153,8 +153,8 @@ pub async fn warn_of_unknown(client: &Client, ports: &[PortConfig]) {
             && !nodes.iter().any(|node| node.is_at(ip))
         {
             eprintln!(
-                "WARNING: {ip} is no floating IP, so only a node that has this address serves it. \
-                 To make it one: shoal address create NAME {ip}"
+                "WARNING: {ip} is not a floating IP, so only a node that has this address serves \
+                 it. To make it one: shoal address create NAME {ip}"
             );
         }
     }

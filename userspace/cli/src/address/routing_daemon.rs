@@ -24,7 +24,7 @@ pub struct Args {
     /// The nodes' AS number.
     #[arg(long = "as", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     own_as: u32,
-    /// Leave out BFD, which detects a dead node in 300 ms, for peers that lack it.
+    /// Disable BFD, which detects a dead node in 300 ms, for peers that lack it.
     #[arg(long)]
     no_bfd: bool,
 }

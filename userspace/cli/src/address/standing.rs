@@ -89,7 +89,7 @@ impl Reports {
         let served: BTreeSet<_> = served.map(|task| &task.service_id).collect();
         for task in tasks.filter(|it| !announcers.is_empty() && !served.contains(&it.service_id)) {
             let warning = format!(
-                "no floating IP leads to task {} on the host network. If one should, give an \
+                "no floating IP routes to task {} on the host network. If one should, give an \
                  address the service's constraints",
                 task.name()
             );
@@ -185,7 +185,7 @@ impl Standing {
             Self::Probing => "that takes about two seconds",
             Self::Conflict(_) | Self::HostAddress(_) => "free the IP there, or use another",
             Self::NoLink => {
-                "name the interface with --interface, or use --announce route or --announce none"
+                "specify the interface with --interface, or use --announce route or --announce none"
             }
             Self::NoNode => "check its constraints, and `shoal node ls`",
         })
@@ -198,7 +198,7 @@ impl fmt::Display for Standing {
             Self::Announced(_, 0) => write!(f, "announced"),
             Self::Announced(_, standbys) => write!(f, "announced, {standbys} on standby"),
             Self::External(None) => write!(f, "served"),
-            Self::External(Some(mac)) => write!(f, "served, but {mac} answers for it"),
+            Self::External(Some(mac)) => write!(f, "served, but {mac} answers ARP or NDP for it"),
             Self::Probing => write!(f, "probing"),
             Self::Conflict(mac) => write!(f, "conflict with {mac}"),
             Self::HostAddress(node) => write!(f, "conflict with an address of node {node}"),

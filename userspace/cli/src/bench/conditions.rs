@@ -32,8 +32,7 @@ impl Datapath {
             (up, down) if up == down => up.to_owned(),
             (up, down) => format!("{up}/{down}"),
         });
-        let xdp = kernel(ingress.unwrap_or(server))
-            .and_then(|kernel| kernel.dataplane.iter().find_map(|it| it.strip_prefix("xdp=")));
+        let xdp = kernel(ingress.unwrap_or(server)).and_then(|kernel| kernel.setting("xdp"));
         Self { form, xdp: xdp.map(str::to_owned) }
     }
 }
@@ -53,7 +52,7 @@ fn warn(host: &str, share: Option<f64>) {
     if let Some(percent) = share.filter(|it| *it >= BUSY).map(|it| 100.0 * it.min(1.0)) {
         eprintln!(
             "WARNING: {host} is busy: {percent:.0}% of its CPU time was in use before the run. \
-             Expect lower figures and a wider spread."
+             Expect lower results and higher variance."
         );
     }
 }

@@ -129,7 +129,7 @@ pub fn identify(server: SocketAddr, name: &str) -> io::Result<()> {
     let response: serde_json::Value = serde_json::from_slice(&body)?;
     match response["task"].as_str() {
         Some(task) if task == name => Ok(()),
-        _ => Err(io::Error::other("another server has that port")),
+        _ => Err(io::Error::other("the port is in use by another server")),
     }
 }
 
@@ -165,7 +165,7 @@ impl Connection {
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let length =
             length.and_then(|it| it.parse().ok()).filter(|_| head.starts_with("HTTP/1.1 200"));
-        length.ok_or_else(|| io::Error::other("another server has that port"))
+        length.ok_or_else(|| io::Error::other("the port is in use by another server"))
     }
 
     fn short_response(&mut self) -> io::Result<Vec<u8>> {

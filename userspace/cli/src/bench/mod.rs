@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use shoal_api::{Node, NodeAvailability, NodeState};
+use shoal_docker_model::resolve::resolve;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::conditions::Datapath;
@@ -22,7 +23,6 @@ use self::servers::Servers;
 use crate::client::Client;
 use crate::human::parse_duration;
 use crate::listing::{Format, Output};
-use crate::resolve::resolve;
 use crate::say;
 
 /// Flags of `shoal bench`.
@@ -100,6 +100,7 @@ fn parse_step(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// The servers do not start, the mesh does not respond, requests fail, or it is interrupted.
 pub async fn run(client: &Client, args: &Args) -> Result<()> {
+    anyhow::ensure!(!client.is_remote(), "bench generates its load locally: run it on a manager");
     let nodes = client.nodes().await?;
     let own = client.local().await?.info(shoal_api::InfoRequest::default()).await?.into_inner();
     let (server, ingress) = choose(&nodes, &own.node_id, args)?;
@@ -157,7 +158,7 @@ fn choose<'n>(nodes: &'n [Node], own: &str, args: &Args) -> Result<(&'n Node, Op
     let why = if is_ready(server) { "drained or paused" } else { "not ready" };
     ensure!(takes_tasks(server), "node {} is {why}", server.hostname());
     if let Some(ingress) = ingress {
-        ensure!(ingress.id != server.id, "--via must name another node than --node");
+        ensure!(ingress.id != server.id, "--via and --node must be different nodes");
         ensure!(is_ready(ingress), "node {} is not ready", ingress.hostname());
     }
     Ok((server, ingress.or_else(|| ready.into_iter().find(|node| node.id != server.id))))

@@ -48,7 +48,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         }
         partial.write(&piece.data)?;
     }
-    ensure!(!made.is_empty() || known.is_some(), "the daemon answered without the backup's key");
+    ensure!(!made.is_empty() || known.is_some(), "the daemon's response has no backup key");
     match (&known, &args.key_file) {
         (None, Some(path)) => {
             write_key(path, &made)?;
@@ -69,8 +69,8 @@ fn text(file: &Path, key_file: Option<&Path>, key: &str) -> String {
         Some(key_file) => {
             let key_file = key_file.display();
             format!(
-                "Backup written to {file}; its key is in {key_file}. Keep them apart: both \
-                 together are the whole cluster.\n"
+                "Backup written to {file}; its key is in {key_file}. Store them separately: \
+                 together they give full access to the cluster.\n"
             )
         }
         None => format!("Backup written to {file}.\n\n{}", key::backup_text(key)),

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use shoal_api::{CaSpec, Cluster, UpdateClusterRequest};
+use shoal_docker_model::document::Roots;
 
 use super::rotation::{Progress, RotationStatus};
 use super::spec::CaFlags;
-use super::tls::Roots;
 use super::{change, init, pem};
 use crate::client::Client;
 use crate::{Usage, parse, say};
@@ -65,7 +65,8 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         None => waiting.await,
         Some(limit) => tokio::time::timeout(limit, waiting).await.map_err(|_| {
             anyhow::anyhow!(
-                "not done after {limit:?}; it goes on, and `shoal info` shows how far it is"
+                "not complete after {limit:?}; it continues in the background, and `shoal info` \
+                 shows its progress"
             )
         })?,
     };
@@ -176,7 +177,7 @@ mod tests {
     fn pem() -> (tempfile::TempDir, String) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("root.pem");
-        std::fs::write(&path, crate::cluster::tls::tests::ROOT).unwrap();
+        std::fs::write(&path, crate::cluster::fixtures::ROOT).unwrap();
         let path = path.to_str().unwrap().to_owned();
         (dir, path)
     }

@@ -59,13 +59,13 @@ fn unreached(wireguard: &WireguardInfo) -> impl Iterator<Item = &WireguardPeer> 
 
 fn wireguard_warning(wireguard: &WireguardInfo) -> Option<String> {
     if !wireguard.error.is_empty() {
-        return Some(format!("Warning: WireGuard does not work: {}", wireguard.error));
+        return Some(format!("Warning: WireGuard setup failed: {}", wireguard.error));
     }
     let names: Vec<_> = unreached(wireguard).map(|it| terminal(&it.name).into_owned()).collect();
     (!names.is_empty()).then(|| {
         format!(
-            "Warning: no WireGuard handshake with {}, so no encrypted traffic passes. A node that \
-             is down makes none.\n{}",
+            "Warning: no WireGuard handshake with {}, so no encrypted traffic passes. This is \
+             expected for a node that is down.\n{}",
             abridged(names.into_iter()),
             firewall::advice(wireguard.port, "udp")
         )
@@ -81,16 +81,15 @@ fn warning(ways: &[Way]) -> Option<String> {
     if let Some(first) = closed.first() {
         let port = first.rsplit(':').next().unwrap_or_default();
         return Some(format!(
-            "Warning: no answer to packets for tasks from {}. A node that is down, or of an \
-             older release, gives none.\n{}",
+            "Warning: no response to VXLAN probes from {}. This is expected for a node that is \
+             down or runs an older release.\n{}",
             closed.join(", "),
             firewall::advice(port, "udp")
         ));
     }
     (!narrow.is_empty()).then(|| {
         format!(
-            "Warning: packets as long as this node's network carries get lost on the way to {}: \
-             is a link between that carries less?",
+            "Warning: full-size packets are dropped on the path to {}: check the path MTU",
             narrow.join(", ")
         )
     })
@@ -125,7 +124,7 @@ mod tests {
         assert!(told.contains("from 10.0.0.2:4790. "), "{told}");
         assert!(told.contains("--add-port 4790/udp"), "{told}");
         let told = warning(&[way("10.0.0.3:4790", WayState::Narrow)]).unwrap();
-        assert!(told.contains("get lost on the way to 10.0.0.3:4790"), "{told}");
+        assert!(told.contains("are dropped on the path to 10.0.0.3:4790"), "{told}");
         assert_eq!(warning(&[]), None);
         assert_eq!(warning(&[way("10.0.0.3:4790", WayState::Unknown)]), None);
     }

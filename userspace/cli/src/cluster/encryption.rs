@@ -73,9 +73,8 @@ pub async fn wait(client: &Client, rotates: bool) -> anyhow::Result<()> {
         }
         if since.elapsed() >= STALLED {
             bail!(
-                "the change has stalled, and traffic flows as before this step. It continues when \
-                 the nodes above are repaired or removed; \"shoal network doctor\" shows what it \
-                 waits for"
+                "the change has stalled, and traffic is unaffected. It continues when the nodes \
+                 above are repaired or removed; \"shoal network doctor\" shows what it waits for"
             );
         }
         sleep(POLL_INTERVAL).await;

@@ -1,6 +1,6 @@
 //! `shoal join`: makes this node a member of a cluster. The token decides as what.
 
-use shoal_api::{JoinClusterRequest, NodeAvailability, NodeRole};
+use shoal_api::{ErrorReason, JoinClusterRequest, NodeAvailability, NodeRole};
 
 use super::waiting::with_progress;
 use super::{Availability, addrs, connectivity};
@@ -41,7 +41,9 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let port = request.addrs.iter().find_map(|addr| Some(addr.rsplit_once(':')?.1.to_owned()));
     let joined = with_progress("reach a manager", client.local().await?.join(request)).await;
     let answer = match (joined, port) {
-        (Err(status), Some(port)) if status.message().contains("no manager answered") => {
+        (Err(status), Some(port))
+            if ErrorReason::of(&status) == ErrorReason::NoManagerReachable =>
+        {
             let told = format!("{}\n{}", status.message(), firewall::advice(port, "tcp"));
             return Err(tonic::Status::new(status.code(), told).into());
         }

@@ -80,7 +80,7 @@ struct NoEchoGuard<'a> {
 
 impl<'a> NoEchoGuard<'a> {
     fn new(terminal: BorrowedFd<'a>) -> anyhow::Result<Self> {
-        let before = tcgetattr(terminal).context("cannot ask the terminal")?;
+        let before = tcgetattr(terminal).context("cannot read the terminal's settings")?;
         let mut silent = before.clone();
         silent.local_flags -= LocalFlags::ECHO | LocalFlags::ICANON | LocalFlags::ISIG;
         // Waits for the prompt and keeps what was pasted before it.

@@ -5,8 +5,7 @@ use std::io::IsTerminal as _;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_api::{Cluster, Node, NodeState, escape};
-
-use super::tls::Roots;
+use shoal_docker_model::document::Roots;
 
 /// Characters of a bar.
 const BAR: usize = 50;
@@ -140,7 +139,7 @@ mod tests {
     use shoal_api::{NodeDescription, NodeStatus};
 
     use super::*;
-    use crate::cluster::tls::tests::{cluster, under};
+    use crate::cluster::fixtures::{cluster, under};
 
     #[test]
     fn roots_are_exchanged_after_the_last_certificate() {

@@ -52,8 +52,8 @@ pub struct SpecFlags {
     /// `0s` adapts to the latency between managers [default: 0s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     raft_heartbeat: Option<Duration>,
-    /// Raft election timeout: how long the leader may be silent before another is elected, from 1s
-    /// to 1m. `0s` adapts to the latency between managers [default: 0s].
+    /// Raft election timeout: time without a leader heartbeat before a new election, from 1s to 1m.
+    /// `0s` adapts to the latency between managers [default: 0s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     raft_election_timeout: Option<Duration>,
     #[command(flatten)]

@@ -51,7 +51,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let [add, remove] =
         [&args.deny_from, &args.deny_from_rm].map(|it| it.iter().copied().collect());
     if !(args.deny_from.is_empty() && args.deny_from_rm.is_empty()) {
-        deny::update(client, &add, &remove).await?;
+        deny::update(client, "", &add, &remove).await?;
         if !any {
             say("Swarm updated.\n");
             return Ok(());

@@ -60,7 +60,8 @@ impl FromStr for Advertise {
         if let Ok(host) = text.parse() {
             return Ok(Self { host, port: None });
         }
-        let expected = || "expected an IP address or an interface name, and maybe :PORT".to_owned();
+        let expected =
+            || "expected an IP address or an interface name, with an optional :PORT".to_owned();
         let (host, port) = text.rsplit_once(':').ok_or_else(expected)?;
         let port = port.parse().ok().filter(|&port| port != 0).ok_or_else(expected)?;
         Ok(Self { host: host.parse().map_err(|_| expected())?, port: Some(port) })

@@ -22,7 +22,7 @@ impl<'de> Visitor<'de> for OneOrMore {
     type Value = List;
 
     fn expecting(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("a text or a list of texts")
+        to.write_str("a string or a list of strings")
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<List, E> {

@@ -115,8 +115,8 @@ fn an_entry_of_a_list_that_its_flag_would_refuse_is_told() {
 fn a_value_that_does_not_parse_says_what_was_expected() {
     assert_eq!(
         error("advertise_addr = 'not an address'"),
-        "configuration file FILE: line 1: expected an IP address or an interface name, \
-         and maybe :PORT"
+        "configuration file FILE: line 1: expected an IP address or an interface name, with an \
+         optional :PORT"
     );
     assert_eq!(
         error("data_path_port = 80"),
@@ -212,8 +212,8 @@ fn uplinks_are_named_one_by_one_or_as_a_list() {
     assert_eq!(uplinks("uplink = ['eth0', 'bond0.*']"), ["eth0", "bond0.*"]);
     assert_eq!(
         error("uplink = 0"),
-        "configuration file FILE: line 1: invalid type: integer `0`, expected a text or a list \
-         of texts"
+        "configuration file FILE: line 1: invalid type: integer `0`, expected a string or a list \
+         of strings"
     );
 }
 

@@ -42,7 +42,7 @@ impl Guard {
             ));
         }
         if text(ORIGIN).is_some_and(|origin| origin.strip_prefix("http://") != Some(host)) {
-            return Err((StatusCode::FORBIDDEN, "requests from other pages are refused"));
+            return Err((StatusCode::FORBIDDEN, "cross-origin requests are refused"));
         }
         if !matches!(*method, Method::GET | Method::HEAD) {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "the dashboard is read-only"));

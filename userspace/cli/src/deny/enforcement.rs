@@ -30,8 +30,8 @@ pub(super) async fn warnings(client: &Client, added: &BTreeSet<IpNetwork>) -> Re
         }),
         hostnames(unconfirmed(client, &nodes).await?).map(|it| {
             format!(
-                "these nodes do not have the ban yet, and may still serve its clients: {it}. See \
-                 `shoal network doctor`"
+                "these nodes have not applied the ban yet, and may still serve its clients: {it}. \
+                 See `shoal network doctor`"
             )
         }),
     ];

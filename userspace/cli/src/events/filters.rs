@@ -2,8 +2,7 @@
 
 use anyhow::ensure;
 use shoal_api::events::{Message, TASK_ACTIONS};
-
-use crate::filter::{Filter, Filters};
+use shoal_docker_model::filter::{Filter, Filters};
 
 const KEYS: &[&str] = &[
     "config", "event", "label", "network", "node", "scope", "secret", "service", "task", "type",
@@ -14,22 +13,18 @@ const ACTIONS: &[&str] = &["create", "update", "remove", "empty", "outdated", "m
 const SCOPES: &[&str] = &["swarm", "local"];
 
 /// What the user wants to see.
-pub struct Wanted<'a> {
-    filters: Filters<'a>,
+pub struct Wanted {
+    filters: Filters,
     since: Option<u64>,
     until: Option<u64>,
 }
 
-impl<'a> Wanted<'a> {
+impl Wanted {
     /// Checks the filters.
     ///
     /// # Errors
     /// A filter that there is not, in Docker's words, or an end before the beginning.
-    pub fn new(
-        given: &'a [Filter],
-        since: Option<u64>,
-        until: Option<u64>,
-    ) -> anyhow::Result<Self> {
+    pub fn new(given: &[Filter], since: Option<u64>, until: Option<u64>) -> anyhow::Result<Self> {
         let filters = Filters::new(given, KEYS)?;
         filters.words("type", TYPES)?;
         filters.words("event", &[ACTIONS, &TASK_ACTIONS].concat())?;

@@ -12,9 +12,10 @@ mod reschedules;
 use std::time::Duration;
 
 use anyhow::bail;
-use chrono::{DateTime, SecondsFormat};
 use shoal_api::events::{self, Message};
 use shoal_api::{Kind, WatchRequest, WatchResponse, escape};
+use shoal_docker_model::filter::Filter;
+use shoal_docker_model::time;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status, Streaming};
 
@@ -22,12 +23,11 @@ use self::filters::Wanted;
 use self::leadership::Leadership;
 use self::reschedules::Reschedules;
 use super::client::{Client, NoDaemon};
-use super::filter::Filter;
 use super::human::now_ns;
 use super::listing::Format;
 use super::output::json_line;
+use super::say;
 use super::task::runs;
-use super::{instant, say};
 
 /// Flags of `shoal events`.
 #[derive(clap::Args)]
@@ -76,7 +76,7 @@ const KINDS: [Kind; 7] = [
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let now = now_ns();
     let time = |text: &Option<String>| {
-        text.as_ref().map(|text| instant::parse(text, now)).transpose().map_err(anyhow::Error::msg)
+        text.as_ref().map(|text| time::past(text, now)).transpose().map_err(anyhow::Error::msg)
     };
     let (since, until) = (time(&args.since)?, time(&args.until)?);
     let wanted = Wanted::new(&args.filter, since, until)?;
@@ -104,7 +104,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
 
 struct Watch<'a> {
     client: &'a Client,
-    wanted: Wanted<'a>,
+    wanted: Wanted,
     format: Option<Format>,
     /// Index of the last batch that was seen.
     after: u64,
@@ -126,7 +126,10 @@ impl Watch<'_> {
             };
             match status.code() {
                 Code::OutOfRange => {
-                    eprintln!("Some events were missed ({}); going on from now.", status.message());
+                    eprintln!(
+                        "Some events were missed ({}); continuing from now.",
+                        status.message()
+                    );
                     (self.after, self.oldest) = (self.client.status().await?.applied_index, false);
                 }
                 Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown => {
@@ -241,9 +244,7 @@ impl Watch<'_> {
 fn text(message: &Message) -> String {
     let attributes: Vec<String> =
         message.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    let nanos = i64::try_from(message.time_ns).unwrap_or(i64::MAX);
-    let time = DateTime::from_timestamp_nanos(nanos).with_timezone(&chrono::Local);
-    let time = time.to_rfc3339_opts(SecondsFormat::Nanos, true);
+    let time = time::local(message.time_ns);
     let Message { kind, action, id, .. } = message;
     format!("{time} {kind} {action} {id} ({})", attributes.join(", "))
 }

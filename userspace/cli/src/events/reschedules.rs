@@ -125,7 +125,7 @@ mod tests {
     /// What an update's message says of the task's node.
     fn told(reschedules: &mut Reschedules, object: impl Into<Object>) -> Vec<String> {
         let action = EventAction::Update.into();
-        let event = Event { action, object: Some(object.into()), old: None };
+        let event = Event { action, object: Some(object.into()), ..Event::default() };
         let mut message = Message::of(&event, 7);
         reschedules.tell(&event, message.as_mut());
         let attributes = message.map(|message| message.attributes).unwrap_or_default();

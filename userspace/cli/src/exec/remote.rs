@@ -40,7 +40,7 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
     });
     let made = node.post(&format!("/containers/{}/exec", task.id), &wish).await?;
     let id = made["Id"].as_str().filter(|id| is_engine_id(id));
-    let id = id.context("the node gave no valid exec id: check its daemon")?;
+    let id = id.context("the node returned an invalid exec ID: check its daemon")?;
     let request = Request::post(format!("/exec/{id}/start"))
         .header(CONTENT_TYPE, "application/json")
         .header(CONNECTION, "Upgrade")
@@ -71,7 +71,7 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
     let ended = async { again().await?.get(&format!("/exec/{id}/json")).await }.await;
     let ended = ended.with_context(lost)?;
     let code = ended["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok());
-    code.context("the node went away before the command had ended")
+    code.context("lost the connection to the node before the command exited")
 }
 
 /// Passes on what the user says, and that it was all.

@@ -1,8 +1,7 @@
 //! One connection event as a line, and as JSON.
 
-use chrono::DateTime;
 use serde_json::{Value, json};
-use shoal_api::FlowEvent;
+use shoal_api::{FlowEvent, rfc3339};
 
 use crate::human::{go_duration, rfc3339};
 
@@ -11,9 +10,9 @@ pub const HEADER: &str = "TIME (UTC)    EVENT         CLIENT                 DES
 
 /// * `node` - the name of the task's node.
 pub fn text(event: &FlowEvent, node: &str) -> String {
-    let FlowEvent { time_ns, event, task, client, destination, ingress_node, handshake_ns, .. } =
-        event;
-    let time = DateTime::from_timestamp_nanos(time_ns.cast_signed()).format("%H:%M:%S%.3f");
+    let task = if event.task.is_empty() { &event.service } else { &event.task };
+    let FlowEvent { time_ns, event, client, destination, ingress_node, handshake_ns, .. } = event;
+    let time = rfc3339::instant(*time_ns).strftime("%H:%M:%S%.3f");
     let ingress = if ingress_node.is_empty() { "-" } else { ingress_node };
     let handshake = if *handshake_ns == 0 { String::new() } else { go_duration(*handshake_ns) };
     let line = format!(

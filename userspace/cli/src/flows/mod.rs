@@ -15,13 +15,13 @@ use ipnetwork::IpNetwork;
 use shoal_api::{
     FlowsRequest, FlowsResponse, InfoRequest, InfoResponse, NodeRole, NodeState, escape,
 };
+use shoal_docker_model::resolve::resolve;
 use tokio::time::{sleep, timeout};
 
 use crate::client::{Client, needs_upgrade};
 use crate::listing::Format;
 use crate::node_api::NodeApi;
 use crate::output::json_line;
-use crate::resolve::resolve;
 use crate::{parse, say, sentence};
 
 /// Between two looks at which nodes have tasks.
@@ -95,7 +95,10 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     while left > 0 {
         if awaited.take_if(|awaited| awaited.is_empty()).is_some() {
-            ensure!(names.is_empty() || failed.len() < names.len(), "no node logs its flows");
+            ensure!(
+                names.is_empty() || failed.len() < names.len(),
+                "flow logging is not available on any node"
+            );
             eprintln!(
                 "Watching {} of {} ready nodes. Press Ctrl-C to stop.",
                 names.len() - failed.len().min(names.len()),
@@ -138,7 +141,10 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
 
 fn print(response: &FlowsResponse, node: &str, format: &Format, left: &mut u64) {
     if response.lost > 0 {
-        eprintln!("{node}: {} events came too fast and are not shown: use a filter", response.lost);
+        eprintln!(
+            "{node}: {} events were omitted because the rate is too high: use a filter",
+            response.lost
+        );
     }
     let mut lines = String::new();
     for event in response.events.iter().take(usize::try_from(*left).unwrap_or(usize::MAX)) {
@@ -199,9 +205,12 @@ impl Selection {
                 && (self.nodes.is_empty() || self.nodes.contains(&node.id))
         });
         // In a small cluster, all are watched: a task's first connections would be missed else.
-        if nodes.len() > NODES_MAX / 10 && !self.services.is_empty() {
+        // So they are for failures, because any node refuses the clients of a service without
+        // tasks.
+        let all_up_to = if self.request.failed { NODES_MAX } else { NODES_MAX / 10 };
+        if nodes.len() > all_up_to && !self.services.is_empty() {
             let services: Vec<&str> = self.services.iter().map(String::as_str).collect();
-            let tasks = client.tasks_of(&services, &[]).await?;
+            let tasks = client.tasks_and_forwarders(&services, &[]).await?;
             let hosts: BTreeSet<&str> = tasks
                 .iter()
                 .filter(|it| !it.state().is_terminal())
@@ -212,7 +221,8 @@ impl Selection {
         let count = nodes.len();
         ensure!(
             count <= NODES_MAX,
-            "{count} nodes would log, and the most is {NODES_MAX}: use --service or --node"
+            "flow logging on {count} nodes exceeds the limit of {NODES_MAX}: use --service or \
+             --node"
         );
         Ok(nodes.iter().map(|node| named(&node.id, node.hostname())).collect())
     }

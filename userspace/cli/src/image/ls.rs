@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use shoal_api::{GetImageRequest, Image, ListImagesRequest, Reference};
+use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::time;
 
 use super::SHORT;
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::size;
 use crate::human::{ago, now_ns, rfc3339};
 use crate::listing::{Listing, Output};
-use crate::{Usage, instant, say};
+use crate::{Usage, say};
 
 /// Flags of `shoal image ls`.
 #[derive(clap::Args)]
@@ -63,13 +64,13 @@ pub async fn run(client: &Client, args: &Args) -> anyhow::Result<()> {
     let filters = Filters::new(&args.filter, FILTERS)?;
     filters.words("dangling", &["true", "false"])?;
     let answer = client.images().await?.list(ListImagesRequest {}).await?.into_inner();
-    let made = Made::of(client, filters).await?;
+    let made = Made::of(client, &filters).await?;
     let mut listing = Listing::new(if args.digests { WITH_DIGESTS } else { COLUMNS });
     let now = now_ns();
-    for image in answer.images.iter().filter(|image| made.fits(image, filters)) {
+    for image in answer.images.iter().filter(|image| made.fits(image, &filters)) {
         for line in lines(image) {
             let is_wanted = args.name.as_ref().is_none_or(|wanted| line.is(wanted));
-            if !is_wanted || !line.fits(filters) {
+            if !is_wanted || !line.fits(&filters) {
                 continue;
             }
             push(&mut listing, image, line, args, now);
@@ -89,9 +90,11 @@ struct Made {
 }
 
 impl Made {
-    async fn of(client: &Client, filters: Filters<'_>) -> anyhow::Result<Self> {
+    async fn of(client: &Client, filters: &Filters) -> anyhow::Result<Self> {
         let now = now_ns();
-        let until = filters.values("until").map(|time| instant::parse(time, now).map_err(Usage));
+        let until = filters
+            .values("until")
+            .map(|time| time::past(time, now).map_err(|it| Usage(it.to_string())));
         let mut made = Self { until: until.collect::<Result<_, _>>()?, ..Self::default() };
         for (key, limits) in [("before", &mut made.before), ("since", &mut made.since)] {
             for name in filters.values(key) {
@@ -103,7 +106,7 @@ impl Made {
         Ok(made)
     }
 
-    fn fits(&self, image: &Image, filters: Filters<'_>) -> bool {
+    fn fits(&self, image: &Image, filters: &Filters) -> bool {
         let any = |limits: &[u64], holds: fn(&u64, &u64) -> bool| {
             limits.is_empty() || limits.iter().any(|limit| holds(&image.created_at_ns, limit))
         };
@@ -127,7 +130,7 @@ struct Line {
 }
 
 impl Line {
-    fn fits(&self, filters: Filters<'_>) -> bool {
+    fn fits(&self, filters: &Filters) -> bool {
         let dangling = if self.repository == NONE { "true" } else { "false" };
         let whole = format!("{}:{}", self.repository, self.tag);
         filters.any("dangling", |wanted| wanted == dangling)
@@ -205,7 +208,7 @@ mod tests {
         let check = |filter: &str, line: &Line, expected| {
             let given = [Filter::parse(filter).unwrap()];
             let filters = Filters::new(&given, FILTERS).unwrap();
-            assert_eq!(line.fits(filters), expected, "{filter}");
+            assert_eq!(line.fits(&filters), expected, "{filter}");
         };
         let (web, nameless) = (line("reg.io/web", "1.2"), line(NONE, NONE));
         check("reference=reg.io/web", &web, true);
@@ -228,7 +231,7 @@ mod tests {
             let given = [Filter::parse(&format!("label={label}")).unwrap()];
             let filters = Filters::new(&given, FILTERS).unwrap();
             let made = Made { before: before.into(), since: since.into(), until: Vec::new() };
-            assert_eq!(made.fits(&image, filters), expected, "{before:?} {since:?} {label}");
+            assert_eq!(made.fits(&image, &filters), expected, "{before:?} {since:?} {label}");
         };
         check(&[], &[], "tier", true);
         check(&[], &[], "tier=front", true);

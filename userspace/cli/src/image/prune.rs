@@ -5,14 +5,15 @@
 use anyhow::ensure;
 use serde_json::{Value, json};
 use shoal_api::{PruneImagesRequest, PruneImagesResponse};
+use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::time;
 
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::{now_ns, size};
 use crate::inspect::formatted;
 use crate::listing::Format;
 use crate::output::confirm;
-use crate::{Usage, instant, say};
+use crate::{Usage, say};
 
 /// Flags of `shoal image prune`.
 #[derive(clap::Args)]
@@ -56,7 +57,7 @@ fn until(filters: &[Filter], now_ns: u64) -> anyhow::Result<u64> {
     let Some(instant) = instants.next() else { return Ok(0) };
     ensure!(instants.next().is_none(), "more than one until filter specified");
     // 0 would be none.
-    Ok(instant::parse(instant, now_ns).map_err(Usage)?.max(1))
+    Ok(time::past(instant, now_ns).map_err(|it| Usage(it.to_string()))?.max(1))
 }
 
 fn question(all: bool) -> &'static str {

@@ -62,7 +62,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         step.layers.iter().for_each(|layer| shown.show(layer));
         last = step;
     }
-    Some(&last.id).filter(|id| !id.is_empty()).context("the daemon ended its answer early")?;
+    Some(&last.id).filter(|id| !id.is_empty()).context("the daemon's response is incomplete")?;
     if !args.quiet {
         let status = if last.newer { "Downloaded newer image" } else { "Image is up to date" };
         say(&format!("Digest: {}\nStatus: {status} for {}\n", last.digest, name.familiar()));

@@ -71,7 +71,10 @@ mod tests {
         let bypass = Some(BypassInfo { mode: "on".into(), port: 4790, peers: peers.into() });
         let (mut info, mut text) = (InfoResponse { bypass, ..<_>::default() }, String::new());
         write(&mut text, &info).unwrap();
-        assert!(text.contains("n2: tagged\n  n3: vxlan (bypass probes do not return)\n"), "{text}");
+        assert!(
+            text.contains("n2: tagged\n  n3: vxlan (bypass probes get no response)\n"),
+            "{text}"
+        );
         assert!(text.contains("allow 4790/tcp"), "{text}");
         info.unreachable_nodes.push("n3".into());
         assert_eq!(document(&info).unwrap()["Advice"], "");

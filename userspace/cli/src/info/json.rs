@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 use shoal_api::{Cluster, DATA_PATH_PORT, LocalState, Node, duration};
+use shoal_docker_model::document;
 
 use super::View;
-use crate::cluster::tls::{Roots, TlsInfo};
 use crate::human::rfc3339;
 
 /// A cluster's settings with the defaults of those that nobody set (specs.proto, objects.proto).
@@ -17,7 +17,6 @@ pub(super) struct Settings {
     pub(super) task_history_limit: i64,
     pub(super) snapshot_interval: u64,
     pub(super) max_snapshots: u64,
-    pub(super) log_entries_for_slow_followers: u64,
     pub(super) heartbeat: Duration,
     pub(super) cert_expiry: Duration,
     pub(super) force_rotate: u64,
@@ -47,7 +46,6 @@ impl Settings {
             task_history_limit: spec.task_history_limit.unwrap_or(5),
             snapshot_interval: raft.snapshot_interval.unwrap_or(10_000),
             max_snapshots: raft.max_snapshots.unwrap_or(0),
-            log_entries_for_slow_followers: raft.log_entries_for_slow_followers.unwrap_or(1_000),
             heartbeat: heartbeat.unwrap_or(duration::HEARTBEAT_PERIOD),
             cert_expiry: expiry.unwrap_or(Duration::from_secs(90 * 86_400)),
             force_rotate: ca.force_rotate,
@@ -104,7 +102,7 @@ fn swarm(view: &View) -> Value {
         Some((cluster, nodes)) => {
             swarm["Nodes"] = nodes.len().into();
             swarm["Managers"] = managers.len().into();
-            swarm["Cluster"] = document_of(cluster, nodes, &info.node_id);
+            swarm["Cluster"] = document_of(cluster, nodes);
         }
         None if info.state() != LocalState::Inactive => {
             swarm["Cluster"] = json!({ "ID": info.cluster_id });
@@ -130,47 +128,14 @@ fn swarm(view: &View) -> Value {
     swarm
 }
 
-fn document_of(cluster: &Cluster, nodes: &[Node], own: &str) -> Value {
-    let settings = Settings::of(cluster, nodes, own);
-    let spec = cluster.spec.clone().unwrap_or_default();
-    let meta = cluster.meta.unwrap_or_default();
-    let roots = Roots::of(cluster);
-    let external: Vec<Value> = settings
-        .external_cas
-        .iter()
-        .map(|url| json!({ "Protocol": "cfssl", "URL": url }))
-        .collect();
-    let nanos = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
-    let mut document = json!({
-        "ID": cluster.id,
-        "Version": { "Index": meta.version },
-        "CreatedAt": rfc3339(meta.created_at_ns),
-        "UpdatedAt": rfc3339(meta.updated_at_ns),
-        "Spec": {
-            "Name": spec.name,
-            "Labels": spec.labels,
-            "Orchestration": { "TaskHistoryRetentionLimit": settings.task_history_limit },
-            "Raft": {
-                "SnapshotInterval": settings.snapshot_interval,
-                "KeepOldSnapshots": settings.max_snapshots,
-                "LogEntriesForSlowFollowers": settings.log_entries_for_slow_followers,
-            },
-            "Dispatcher": { "HeartbeatPeriod": nanos(settings.heartbeat) },
-            "CAConfig": {
-                "NodeCertExpiry": nanos(settings.cert_expiry),
-                "ExternalCAs": external,
-                "ForceRotate": settings.force_rotate,
-            },
-            "EncryptionConfig": { "AutoLockManagers": settings.autolock },
-        },
-        "RootRotationInProgress": roots.rotating,
-        "DefaultAddrPool": settings.pools,
-        "SubnetSize": settings.subnet_size,
-        "DataPathPort": settings.data_path_port,
+fn document_of(cluster: &Cluster, nodes: &[Node]) -> Value {
+    let mut document = document::cluster(cluster, nodes);
+    let zeros = json!({
+        "Name": "",
+        "Raft": { "SnapshotInterval": 0, "KeepOldSnapshots": 0, "LogEntriesForSlowFollowers": 0 },
+        "CAConfig": { "ExternalCAs": [], "ForceRotate": 0 },
     });
-    if let Some(tls) = TlsInfo::of(roots.trusted_pem()) {
-        document["TLSInfo"] = tls.document();
-    }
+    crate::inspect::spec::fill(&mut document, "/Spec", zeros);
     document
 }
 
@@ -179,7 +144,7 @@ mod tests {
     use shoal_api::{InfoResponse, NodeRole};
 
     use super::*;
-    use crate::cluster::tls::tests::ROOT;
+    use crate::cluster::fixtures::ROOT;
     use crate::info::tests::{info, manager};
 
     #[test]
@@ -209,7 +174,9 @@ mod tests {
                 "SnapshotInterval": 500,
                 "KeepOldSnapshots": 0,
                 "LogEntriesForSlowFollowers": 1000,
+                "HeartbeatTick": 1,
             },
+            "TaskDefaults": {},
             "Dispatcher": { "HeartbeatPeriod": 1_000_000_000u64 },
             "CAConfig": {
                 "NodeCertExpiry": 7_776_000_000_000_000u64,

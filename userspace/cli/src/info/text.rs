@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use shoal_api::{Cluster, LocalState, Node};
+use shoal_docker_model::document::Roots;
 
 use super::View;
-use crate::cluster::tls::Roots;
 use crate::human::{duration, rfc3339};
 
 pub(super) fn text(view: &View) -> String {

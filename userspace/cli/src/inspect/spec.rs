@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use shoal_api::balancing::WHOLE;
 use shoal_api::duration::NEVER_NS;
-use shoal_api::{GenericResource, PortConfig, ServiceSpec, TaskSpec};
+use shoal_api::{GenericResource, ServiceSpec, TaskSpec};
 use shoal_docker_model as docker;
 
 use crate::human::go_duration;
@@ -55,6 +55,11 @@ pub fn service(spec: &ServiceSpec) -> Value {
             "CanaryMaxFailures": policy.canary_max_failures.map(ratio),
             "OutlierEjection": !policy.no_outlier_ejection,
         });
+        if !policy.backends.is_empty() {
+            let backends = policy.backends.iter();
+            document["Balancing"]["Backends"] =
+                backends.map(|it| json!({ "Address": it.address, "Weight": it.weight })).collect();
+        }
     }
     for config in ["/UpdateConfig", "/RollbackConfig"] {
         fill(&mut document, config, json!({ "Monitor": 0 }));
@@ -108,18 +113,13 @@ pub fn generic(resources: &[GenericResource]) -> Value {
     docker::generic(resources).into_iter().map(resource).collect()
 }
 
-/// Each port, also of a range. One that is not allocated yet has no `PublishedPort`.
-pub fn ports(ports: &[PortConfig]) -> Value {
-    json!(docker::ports(ports))
-}
-
-/// Adds the `fields` that the object at `pointer` lacks, if there is such an object.
-fn fill(document: &mut Value, pointer: &str, fields: Value) {
+/// Adds the `fields` that the object at `pointer` lacks at any depth, if there is such an object.
+pub fn fill(document: &mut Value, pointer: &str, fields: Value) {
     if let (Some(Value::Object(object)), Value::Object(fields)) =
         (document.pointer_mut(pointer), fields)
     {
         for (name, value) in fields {
-            object.entry(name).or_insert(value);
+            fill(object.entry(name).or_insert_with(|| value.clone()), "", value);
         }
     }
 }
@@ -266,8 +266,8 @@ mod tests {
 
     #[test]
     fn a_port_that_is_not_chosen_has_no_number() {
-        let port = PortConfig { target_port: 80, publish_mode: 1, ..PortConfig::default() };
+        let port = shoal_api::PortConfig { target_port: 80, publish_mode: 1, ..<_>::default() };
         let expected = json!([{ "Protocol": "tcp", "TargetPort": 80, "PublishMode": "host" }]);
-        assert_eq!(ports(&[port]), expected);
+        assert_eq!(json!(docker::ports(&[port])), expected);
     }
 }

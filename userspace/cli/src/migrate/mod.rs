@@ -65,7 +65,7 @@ pub async fn run(args: Args) -> Result<()> {
     }
     let services = swarm.services.len();
     say(&format!(
-        "{services} services are described in {shown}. Read {shown}/{} next.\n",
+        "{services} services were exported to {shown}. Read {shown}/{} next.\n",
         script::NAME
     ));
     Ok(())
@@ -77,7 +77,7 @@ fn describe(swarm: &Swarm) -> Result<(Vec<File>, Notes)> {
     let objects = objects::objects(swarm, &mut files, &mut notes);
     for object in objects.iter().filter(|it| it.owner.is_none()) {
         if let Some(why) = stack::refusal(object) {
-            notes.add(script::NAME, format!("{why}: change its line before you run the script"));
+            notes.add(script::NAME, format!("{why}: edit its line before you run the script"));
         }
     }
     script::note_labels(swarm, &objects, &mut notes);

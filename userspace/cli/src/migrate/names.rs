@@ -40,7 +40,7 @@ pub fn stacks<'s>(swarm: &'s Swarm, notes: &mut Notes) -> Vec<Stack<'s>> {
             if !label.is_empty() {
                 notes.add(
                     format!("stack {label}"),
-                    format!("its name is invalid; it is {name} now"),
+                    format!("its name is invalid; renamed to {name}"),
                 );
             }
         }
@@ -51,7 +51,7 @@ pub fn stacks<'s>(swarm: &'s Swarm, notes: &mut Notes) -> Vec<Stack<'s>> {
             if format!("{name}_{key}") != old {
                 let room = SERVICE_NAME_MAX.saturating_sub(name.len() + 1);
                 key = free(&plain(&key, room), |it| service_names.insert(format!("{name}_{it}")));
-                let mut note = format!("it is {name}_{key} now");
+                let mut note = format!("renamed to {name}_{key}");
                 if has_aliases(swarm, service) {
                     note += "; its networks still resolve the old name";
                 }

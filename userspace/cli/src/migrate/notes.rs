@@ -17,7 +17,7 @@ impl Notes {
     /// Names the fields of an object that nothing consumed.
     pub fn left(&mut self, object: impl Display, paths: &[String]) {
         if !paths.is_empty() {
-            self.add(object, format!("not carried over: {}", paths.join(", ")));
+            self.add(object, format!("not migrated: {}", paths.join(", ")));
         }
     }
 

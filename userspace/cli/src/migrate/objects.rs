@@ -57,8 +57,8 @@ pub fn objects<'s>(swarm: &'s Swarm, files: &mut Vec<File>, notes: &mut Notes) -
         let pools = items(&settings["ipam"]["config"]);
         let is_set = ["driver_opts", "labels"].iter().any(|key| !settings[key].is_null());
         if is_set || pools.iter().any(|pool| pool["subnet"] != INGRESS_SUBNET) {
-            let note = "not carried over: the new cluster has its own; to replace that, use \
-                        `shoal network create --ingress`";
+            let note = "not migrated: the new cluster has its own; to replace that, use `shoal \
+                        network create --ingress`";
             notes.add(format!("network {}", name_of(it)), note);
         }
     }

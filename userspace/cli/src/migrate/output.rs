@@ -21,7 +21,7 @@ pub fn write(directory: &Path, files: &[File]) -> Result<()> {
     // One call checks and creates, so nobody can put a link there in between.
     match DirBuilder::new().mode(0o700).create(directory) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            bail!("{shown} is there already: name another directory")
+            bail!("{shown} already exists: specify another directory")
         }
         created => created.with_context(failed)?,
     }

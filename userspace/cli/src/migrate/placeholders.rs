@@ -40,8 +40,8 @@ pub fn note_files(swarm: &Swarm, service: &Value, notes: &mut Notes) {
         let is_used = |file: &&Value| used.iter().any(|it| it[&field] == name_of(file));
         for file in all.iter().filter(is_used).filter(|file| may_show_name(file)) {
             let note = format!(
-                "{} {} is a template: {{{{.Service.Name}}}} and {{{{.Task.Name}}}} in it give the \
-                 new name; write the old one there to keep it",
+                "{} {} is a template: {{{{.Service.Name}}}} and {{{{.Task.Name}}}} expand to the \
+                 new name; hard-code the old one to keep it",
                 kind.to_lowercase(),
                 name_of(file)
             );

@@ -15,16 +15,16 @@ use crate::parse;
 pub const NAME: &str = "commands.sh";
 
 const HEAD: &str = "#!/bin/sh
-# Recreates what a Docker Swarm ran. Read it, change what you need, and run it on a manager of the
-# new cluster. What the stack files describe gets the labels com.docker.stack.* of its new stack.
-# If it stops, remove the cause and run it again: it skips the secrets, configs and networks that
+# Recreates a Docker Swarm's workloads. Review it, edit as needed, and run it on a manager of the
+# new cluster. Each object in a stack file gets the labels com.docker.stack.* of its new stack.
+# If it fails, fix the cause and run it again: it skips the secrets, configs and networks that
 # exist. It deploys each stack again, which runs its jobs again.
 set -e
 cd \"$(dirname \"$0\")\"
 ";
 
 const NOTES: &str = "
-# What differs from the Swarm. Fields are named as `docker inspect` shows them there.
+# Differences from the Swarm. Fields are named as `docker inspect` shows them there.
 ";
 
 const FUNCTIONS: &str = r#"
@@ -32,7 +32,7 @@ exists() {
     shoal_names=$(shoal "$1" ls --format '{{.Name}}') || exit
     printf '%s\n' "$shoal_names" | grep -Fqx -e "$2"
 }
-skip() { exists "$1" "$2" && printf '%s %s exists already: skipped\n' "$1" "$2" >&2; }
+skip() { exists "$1" "$2" && printf '%s %s already exists: skipped\n' "$1" "$2" >&2; }
 need() {
     if [ -f "$1" ] && [ -r "$1" ] && [ -s "$1" ]; then return; fi
     if [ $# -eq 3 ] && exists "$2" "$3"; then return; fi
@@ -43,31 +43,31 @@ shoal_missing=
 "#;
 
 const NEEDS: &str = "
-# Files that must be here before anything is created, unless their secret or config exists.
+# Required files, checked before anything is created, unless their secret or config exists.
 ";
 
 const CHECK: &str = r#"if [ -n "$shoal_missing" ]; then
-    echo 'Nothing was created. Add these files; commands.sh says how to get those of secrets.' >&2
+    echo 'Nothing was created. Add these files; commands.sh explains how to export secrets.' >&2
     exit 1
 fi
 "#;
 
 const STACKS: &str = "
-# Stacks. Nothing waits for their tasks, since some may need a node that has yet to join.
+# Stacks. They are deployed detached, since tasks may need a node that has yet to join.
 ";
 
 const WATCH: &str = "
 echo 'The stacks are deployed, and their tasks start in the background.
-Watch them with `shoal service ls`; `shoal service ps --no-trunc SERVICE` says why a task waits.' >&2
+Watch them with `shoal service ls`; `shoal service ps --no-trunc SERVICE` shows task errors.' >&2
 ";
 
 const SECRETS: &str = "
-# Secrets. The Swarm does not show them, but a container that has one does. Run each docker command
+# Secrets. The Swarm API hides their data, so read it from a container. Run each docker command
 # on the node that it names, and put the file that it writes into the directory `secrets` here.
 ";
 
 const LABELS: &str = "
-# Labels of nodes. Give them to the nodes that have the same role in the new cluster.
+# Node labels. Apply them to the nodes that have the same role in the new cluster.
 later() { printf 'later: when %s has joined, run its line of commands.sh\\n' \"$1\" >&2; }
 ";
 

@@ -38,7 +38,7 @@ impl Describer<'_, '_> {
         self.notes.left(&object, &left);
         let is_chosen = |port: &&Value| port["published"].is_null() && port["mode"] != "host";
         for port in items(&description["ports"]).iter().filter(is_chosen) {
-            let note = format!("port {} gets a new published port", port["target"]);
+            let note = format!("port {} is assigned a new published port", port["target"]);
             self.notes.add(&object, note);
         }
         if description["deploy"]["mode"].as_str().is_some_and(|mode| mode.ends_with("-job")) {
@@ -112,7 +112,7 @@ impl Describer<'_, '_> {
             }
             // `stack deploy` adds the key as an alias.
             if !aliases.contains(&key.into()) {
-                let note = format!("it gets the alias {key} on network {}", name_of(network));
+                let note = format!("the alias {key} is added on network {}", name_of(network));
                 self.notes.add(format!("service {name}"), note);
             }
             aliases.retain(|alias| alias != key);

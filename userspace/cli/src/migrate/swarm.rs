@@ -61,13 +61,17 @@ pub async fn read(socket: &Path) -> Result<Swarm> {
 async fn list(socket: &Path, path: &str) -> Result<Vec<Value>> {
     match ask(socket, path).await? {
         Value::Array(items) => Ok(items),
-        _ => bail!("the response to {path} is no list: is {} a Docker Engine?", socket.display()),
+        _ => bail!(
+            "the response to {path} is not a JSON array: is {} a Docker Engine?",
+            socket.display()
+        ),
     }
 }
 
 async fn ask(socket: &Path, path: &str) -> Result<Value> {
     let shown = socket.display();
-    let no_engine = || format!("no Docker Engine answers at {shown}: name another --docker-socket");
+    let no_engine =
+        || format!("cannot connect to a Docker Engine at {shown}: specify another --docker-socket");
     let stream = UnixStream::connect(socket).await.with_context(no_engine)?;
     let (mut sender, connection) = handshake(TokioIo::new(stream)).await.with_context(no_engine)?;
     tokio::spawn(connection);
@@ -76,7 +80,7 @@ async fn ask(socket: &Path, path: &str) -> Result<Value> {
     let status = response.status();
     let body = response.into_body().collect().await.with_context(no_engine)?.to_bytes();
     let answer: Value = serde_json::from_slice(&body)
-        .with_context(|| format!("{shown} answers {path} with something else than JSON"))?;
+        .with_context(|| format!("{shown} returned invalid JSON for {path}"))?;
     // With words for who manages nothing, which name what to do.
     ensure!(status.is_success(), "{}", terminal(text(&answer["message"])));
     Ok(answer)

@@ -14,8 +14,8 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::{Value, json};
 use shoal_api::{
-    Encryption, KernelReport, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle,
-    Task, TaskState,
+    Encryption, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle, Task,
+    TaskState,
 };
 use tokio::time::{Instant, sleep};
 
@@ -43,6 +43,8 @@ enum State {
     Late,
     /// So may this: a port seems to be closed. With its protocol.
     Closed(u32, &'static str),
+    /// The fault is a task's.
+    Task,
     Wrong,
 }
 
@@ -52,7 +54,7 @@ impl State {
             Self::Ok => "ok",
             Self::Mended => "mended",
             Self::Warning => "warning",
-            Self::Late | Self::Closed(..) | Self::Wrong => "wrong",
+            Self::Late | Self::Closed(..) | Self::Task | Self::Wrong => "wrong",
         }
     }
 }
@@ -94,8 +96,23 @@ pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
     match findings.iter().filter(is_wrong).count() {
         0 if unannounced.is_empty() => Ok(()),
         0 => bail!("not all floating IPs are announced"),
-        wrong => bail!("something is wrong with {wrong} of {} nodes", nodes.len()),
+        wrong => bail!("problems found on {wrong} of {} nodes", nodes.len()),
     }
+}
+
+/// The findings that need attention: the node, whether it is a fault, and the text.
+///
+/// # Errors
+/// The daemon's error.
+pub async fn problems(client: &Client) -> anyhow::Result<Vec<(Node, bool, String)>> {
+    let (nodes, mut findings, _) = settled(client).await?;
+    hosts::check_tunnel(client, &nodes, &mut findings).await?;
+    let all = nodes.iter().zip(findings).flat_map(|(node, findings)| {
+        let problems =
+            findings.into_iter().filter(|it| it.0 >= State::Warning && it.0 != State::Task);
+        problems.map(|(state, text)| (node.clone(), state > State::Warning, text))
+    });
+    Ok(all.collect())
 }
 
 /// The same findings as JSON, each with the fields of `--format json`.
@@ -166,7 +183,7 @@ fn may_pass(findings: &[Vec<Finding>]) -> bool {
 fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<Vec<Finding>> {
     let progress: BTreeMap<&str, &NodeProgress> =
         progress.iter().map(|it| (it.node_id.as_str(), it)).collect();
-    let usual = usual_mtu(progress.values().filter_map(|it| mtu(it.kernel.as_ref()?)));
+    let usual = usual_mtu(progress.values().filter_map(|it| it.kernel.as_ref()?.mtu()));
     let usual = (!encryption::spans_the_internet(nodes, now)).then_some(usual);
     let of = |node: &Node| examine_node(node, progress.get(node.id.as_str()).copied(), usual);
     let mut all: Vec<_> = nodes.iter().map(of).collect();
@@ -174,15 +191,15 @@ fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<V
     encryption::examine(nodes, &progress, now, &mut all);
     for (node, findings) in nodes.iter().zip(&mut all).filter(|(_, it)| it.is_empty()) {
         let kernel = progress.get(node.id.as_str()).and_then(|it| it.kernel.as_ref());
-        let of = |key| kernel.and_then(|kernel| value(kernel, key));
+        let of = |key| kernel.and_then(|kernel| kernel.setting(key));
         let notes = [
             of("uplink").map(|names| format!("; serves on {}", names.replace(',', ", "))),
-            of("not_served").map(|why| format!("; not on {why}")),
+            of("not_served").map(|why| format!("; excluded interface {why}")),
             of("without_xdp").map(|why| format!("; uses TC, not XDP ({why})")),
             encryption::note(node, now),
         ];
         let note: String = notes.into_iter().flatten().collect();
-        findings.push((State::Ok, format!("holds what the managers say{note}")));
+        findings.push((State::Ok, format!("data plane is in sync{note}")));
     }
     all
 }
@@ -204,7 +221,7 @@ fn examine_managers(listed: &ListNodesResponse, findings: &mut [Vec<Finding>]) {
             let addr = &manager.addr;
             findings.retain(|(state, _)| *state != State::Ok);
             let finding =
-                format!("the leader does not reach this manager at {addr}: is its port closed?");
+                format!("the leader cannot reach this manager at {addr}: is its port closed?");
             // One that has just started is found in a moment.
             let port = node.manager_port().unwrap_or_default();
             findings.push((State::Closed(port, "tcp"), finding));
@@ -221,7 +238,8 @@ fn examine_tasks(nodes: &[Node], tasks: &[Task], findings: &mut [Vec<Finding>]) 
         for task in here.filter(|task| task.state() == TaskState::Running) {
             let err = task.status.as_ref().map_or("", |status| &status.err);
             if !err.is_empty() {
-                accuse(findings, format!("task {}: {err}", task.name()));
+                findings.retain(|(state, _)| *state != State::Ok);
+                findings.push((State::Task, format!("task {}: {err}", task.name())));
             }
         }
     }
@@ -264,9 +282,8 @@ fn examine_subnets(nodes: &[Node], networks: &[Network], findings: &mut [Vec<Fin
                 accuse(
                     findings,
                     format!(
-                        "it reaches {subnet} without the cluster, and network {} has the same \
-                     addresses: its tasks cannot reach hosts there. Create the network anew with \
-                     another --subnet",
+                        "its subnet {subnet} overlaps network {}, whose tasks cannot reach hosts \
+                         there. Recreate the network with another --subnet",
                         network.name()
                     ),
                 );
@@ -306,8 +323,9 @@ fn examine_paths(
         let (lost, silent, narrow) = (names(&lost), names(&closed), names(&kernel.narrow_nodes));
         if !lost.is_empty() {
             let finding = format!(
-                "it has no path to {lost}: their data path addresses respond neither on port \
-                 {}/udp nor to ping or TCP. Check routes, VPN and NAT, or a firewall that drops all",
+                "it cannot reach {lost}: their data path addresses respond neither on port {}/udp \
+                 nor to ping or TCP. Check routes, VPN and NAT, or a firewall that drops all \
+                 traffic",
                 node.data_path_port()
             );
             findings.push((State::Late, finding));
@@ -315,13 +333,13 @@ fn examine_paths(
         if !silent.is_empty() {
             let port = node.data_path_port();
             let finding = format!(
-                "its packets to {silent} are not answered: port {port}/udp is closed between them"
+                "its packets to {silent} get no response: port {port}/udp is closed between them"
             );
             findings.push((State::Closed(port, "udp"), finding));
         }
         if !narrow.is_empty() {
-            let mtu = mtu(kernel).unwrap_or_default();
-            let finding = format!("its packets of {mtu} bytes are lost on the way to {narrow}");
+            let mtu = kernel.mtu().unwrap_or_default();
+            let finding = format!("its packets of {mtu} bytes are dropped on the path to {narrow}");
             findings.push((State::Late, finding));
         }
     }
@@ -332,16 +350,16 @@ fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: Option<u32>
     if state != NodeState::Ready {
         let message = node.status.as_ref().map_or("", |status| &status.message);
         let why = if message.is_empty() { String::new() } else { format!(": {message}") };
-        let finding = format!("is {}{why}; nobody follows its kernel", state.word());
+        let finding = format!("is {}{why}; its data plane is not being updated", state.word());
         return vec![(State::Wrong, finding)];
     }
     let mut findings = Vec::new();
     if node.obstacle() != Obstacle::None {
-        let finding = format!("gets no new tasks: {}", node.obstacle().sentence());
+        let finding = format!("is unschedulable: {}", node.obstacle().sentence());
         findings.push((State::Wrong, finding));
     }
     let Some(progress) = progress else {
-        findings.push((State::Late, "has not said how its kernel is".to_owned()));
+        findings.push((State::Late, "has not reported its data plane's status".to_owned()));
         return findings;
     };
     if !progress.version_skew.is_empty() {
@@ -349,48 +367,37 @@ fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: Option<u32>
     }
     let (held, wanted) = (progress.held_index, progress.wanted_index);
     if held < wanted {
-        let finding = format!("its kernel is behind: it holds index {held}, and not yet {wanted}");
+        let finding = format!("its data plane is behind: it has applied index {held} of {wanted}");
         findings.push((State::Late, finding));
     }
     let Some(kernel) = &progress.kernel else {
         // A daemon of this release says how its kernel is before, or as, it says what that holds.
         if findings.is_empty() {
-            let finding = "its daemon or the leader's is of an older release: nothing is known of \
-                           its kernel but that it holds what the managers say";
+            let finding = "data plane is in sync; no details, because its daemon or the leader \
+                 runs an older release";
             findings.push((State::Ok, finding.to_owned()));
         }
         return findings;
     };
     findings.extend(kernel.troubles.iter().map(|trouble| (State::Wrong, trouble.clone())));
-    if value(kernel, "tc").is_some_and(|hook| hook.starts_with("not ")) {
-        findings.push((State::Late, "its programs are not attached".to_owned()));
+    if kernel.is_detached() {
+        findings.push((State::Late, "its BPF programs are not attached".to_owned()));
     }
-    if let Some((mtu, usual)) = mtu(kernel).zip(usual).filter(|(mtu, usual)| mtu != usual) {
+    if let Some((mtu, usual)) = kernel.mtu().zip(usual).filter(|(mtu, usual)| mtu != usual) {
         let finding = format!(
-            "its uplink carries packets of {mtu} bytes, those of most nodes {usual}: large ones \
-             are lost between them"
+            "its uplink's MTU is {mtu}, but most nodes use {usual}: large packets are lost between \
+             them"
         );
         findings.push((State::Wrong, finding));
     }
     if kernel.repairs > 0 {
         let finding = format!(
-            "its kernel had drifted from its plan, and took {} steps to repair since its daemon's \
-             start",
+            "its data plane has drifted, and needed {} repairs since the daemon started",
             kernel.repairs
         );
         findings.push((State::Mended, finding));
     }
     findings
-}
-
-/// What the data plane says under this key.
-fn value<'a>(kernel: &'a KernelReport, key: &str) -> Option<&'a str> {
-    let mut pairs = kernel.dataplane.iter().filter_map(|pair| pair.split_once('='));
-    pairs.find(|(name, _)| *name == key).map(|(_, value)| value)
-}
-
-fn mtu(kernel: &KernelReport) -> Option<u32> {
-    value(kernel, "mtu")?.parse().ok()
 }
 
 /// What most have; of two that as many have, the larger.
@@ -402,6 +409,7 @@ fn usual_mtu(all: impl Iterator<Item = u32>) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use shoal_api::KernelReport;
     use shoal_api::{ManagerStatus, NodeDescription, NodeStatus, TaskStatus};
 
     use super::*;
@@ -437,7 +445,7 @@ mod tests {
         edit(&mut nodes[0], &mut all[0]);
         let findings = examine(&nodes, &all, &Encryption::default());
         for well in &findings[1..] {
-            assert_eq!(*well, [(State::Ok, "holds what the managers say".to_owned())]);
+            assert_eq!(*well, [(State::Ok, "data plane is in sync".to_owned())]);
         }
         assert_eq!(findings[0].len(), expected.len(), "{:?}", findings[0]);
         for ((state, text), (wanted, part)) in findings[0].iter().zip(expected) {
@@ -451,7 +459,7 @@ mod tests {
             let kernel = it.kernel.as_mut().unwrap();
             kernel.dataplane.push("without_xdp=eth0: its driver restarts the card".into());
         };
-        let told = "say; uses TC, not XDP (eth0: its driver restarts the card)";
+        let told = "in sync; uses TC, not XDP (eth0: its driver restarts the card)";
         check(without, &[(State::Ok, told)]);
     }
 
@@ -461,7 +469,7 @@ mod tests {
             let pairs = ["uplink=eth0,wg0", "not_served=ib0 (its link type is not supported)"];
             it.kernel.as_mut().unwrap().dataplane.extend(pairs.map(str::to_owned));
         };
-        check(edit, &[(State::Ok, "; serves on eth0, wg0; not on ib0 (its link type")]);
+        check(edit, &[(State::Ok, "; serves on eth0, wg0; excluded interface ib0 (its link type")]);
     }
 
     #[test]
@@ -471,8 +479,8 @@ mod tests {
             kernel.silent_nodes = vec!["n2".into(), "n3".into()];
             kernel.lost_nodes = vec!["n3".into()];
         };
-        let closed = (State::Closed(4789, "udp"), "packets to host-n2 are not");
-        check(edit, &[(State::Late, "no path to host-n3:"), closed]);
+        let closed = (State::Closed(4789, "udp"), "packets to host-n2 get no response");
+        check(edit, &[(State::Late, "cannot reach host-n3:"), closed]);
     }
 
     #[test]
@@ -520,8 +528,8 @@ mod tests {
             ..Task::default()
         };
         examine_tasks(&nodes, &[task], &mut findings);
-        let well = (State::Ok, "holds what the managers say".to_owned());
-        let deaf = (State::Wrong, "task web.1: nothing listens on port 80".to_owned());
+        let well = (State::Ok, "data plane is in sync".to_owned());
+        let deaf = (State::Task, "task web.1: nothing listens on port 80".to_owned());
         assert_eq!(findings, [vec![well], vec![deaf]]);
     }
 
@@ -536,25 +544,25 @@ mod tests {
         let network = Network { subnet: "10.0.1.0/24".into(), ..Network::default() };
         examine_subnets(&nodes, &[network, Network::default()], &mut findings);
         let [told] = &findings[0][..] else { panic!("{findings:?}") };
-        assert!(told.0 == State::Wrong && told.1.contains("reaches 10.0.0.0/16"), "{told:?}");
+        assert!(told.0 == State::Wrong && told.1.contains("subnet 10.0.0.0/16"), "{told:?}");
         assert_eq!(findings[1][0].0, State::Ok);
     }
 
     #[test]
     fn every_difference_is_a_finding_of_its_node() {
-        check(|_, _| {}, &[(State::Ok, "holds what the managers say")]);
-        check(|_, it| it.held_index = 5, &[(State::Late, "holds index 5, and not yet 7")]);
+        check(|_, _| {}, &[(State::Ok, "data plane is in sync")]);
+        check(|_, it| it.held_index = 5, &[(State::Late, "index 5 of 7")]);
         check(|_, it| it.version_skew = "too old".into(), &[(State::Wrong, "too old")]);
-        check(|_, it| it.kernel = None, &[(State::Ok, "of an older release")]);
+        check(|_, it| it.kernel = None, &[(State::Ok, "runs an older release")]);
         let silent = |_: &mut Node, it: &mut NodeProgress| {
             *it = NodeProgress { kernel: None, held_index: 0, ..it.clone() };
         };
-        check(silent, &[(State::Late, "holds index 0, and not yet 7")]);
-        check(|_, it| it.node_id = "n0".into(), &[(State::Late, "has not said")]);
-        check(|_, it| *it = progress("n1", 1400), &[(State::Wrong, "packets of 1400 bytes")]);
+        check(silent, &[(State::Late, "index 0 of 7")]);
+        check(|_, it| it.node_id = "n0".into(), &[(State::Late, "has not reported")]);
+        check(|_, it| *it = progress("n1", 1400), &[(State::Wrong, "MTU is 1400")]);
         check(|node, _| *node = down(), &[(State::Wrong, "is down")]);
         let full = |node: &mut Node| node.status.as_mut().unwrap().set_obstacle(Obstacle::DiskFull);
-        check(|node, _| full(node), &[(State::Wrong, "no new tasks: its disk is full")]);
+        check(|node, _| full(node), &[(State::Wrong, "is unschedulable: its disk is full")]);
         check(
             |_, it| {
                 let kernel = it.kernel.as_mut().unwrap();
@@ -565,7 +573,7 @@ mod tests {
             &[
                 (State::Wrong, "refuses"),
                 (State::Late, "not attached"),
-                (State::Mended, "took 3 steps"),
+                (State::Mended, "needed 3 repairs"),
             ],
         );
     }
@@ -580,14 +588,14 @@ mod tests {
             };
             check(edit, expected);
         };
-        let closed = "to host-n2, host-n3 are not answered: port 4789/udp is closed";
+        let closed = "to host-n2, host-n3 get no response: port 4789/udp is closed";
         lost(&["n2", "n3"], &[], &[(State::Closed(4789, "udp"), closed)]);
         lost(
             &[],
             &["n2"],
-            &[(State::Late, "packets of 1500 bytes are lost on the way to host-n2")],
+            &[(State::Late, "packets of 1500 bytes are dropped on the path to host-n2")],
         );
-        lost(&["gone"], &[], &[(State::Ok, "holds")]);
+        lost(&["gone"], &[], &[(State::Ok, "in sync")]);
         let mut nodes = ["n1", "n2"].map(|id| node(id, NodeState::Ready));
         let mut all = ["n1", "n2"].map(|id| progress(id, 1500));
         all[0].kernel.as_mut().unwrap().silent_nodes = vec!["n2".into()];

@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 use shoal_api::Everybody;
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::Client;
 use crate::inspect::{Document, formatted};
 use crate::listing::Format;
-use crate::resolve::resolve;
 use crate::say;
 
 /// Flags and arguments of `shoal network inspect`.
@@ -32,8 +32,15 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let found: Vec<_> = args.networks.iter().map(|word| resolve(word, &networks)).collect();
     let shown = || found.iter().filter_map(|found| found.as_ref().ok().copied());
     let mut documents: Vec<Value> = shown().map(Document::document).collect();
+    let mut local = client.local().await?.max_decoding_message_size(usize::MAX);
+    let own =
+        local.list_own_tasks(shoal_api::ListOwnTasksRequest::default()).await?.into_inner().tasks;
+    for (network, document) in shown().zip(&mut documents) {
+        document["Containers"] = shoal_docker_model::document::containers(network, own.iter());
+    }
     if args.verbose {
-        let (services, tasks) = (client.services().await?, client.tasks().await?);
+        let (services, tasks) =
+            (client.services().await?, client.tasks_and_forwarders(&[], &[]).await?);
         let everybody = Everybody::new(services, tasks, client.nodes().await?);
         for (network, document) in shown().zip(&mut documents) {
             document["Services"] = everybody.services_on(network);

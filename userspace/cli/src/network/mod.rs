@@ -2,9 +2,9 @@
 
 use clap::Subcommand;
 use shoal_api::Network;
+use shoal_docker_model::filter::{Filter, Filters};
 
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::rfc3339;
 use crate::listing::{Listing, Output, short};
 use crate::say;
@@ -59,7 +59,7 @@ pub struct Ls {
 /// What filters may ask.
 const KEYS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
 
-fn is_wanted(network: &Network, filters: Filters<'_>) -> bool {
+fn is_wanted(network: &Network, filters: &Filters) -> bool {
     let is_builtin =
         network.spec.as_ref().is_some_and(|spec| spec.ingress) || network.scope() == "local";
     let kind = if is_builtin { "builtin" } else { "custom" };
@@ -95,7 +95,7 @@ async fn ls(client: &Client, args: &Ls) -> anyhow::Result<()> {
     filters.words("type", &["builtin", "custom"])?;
     filters.words("dangling", &["true", "false"])?;
     let mut networks = client.networks().await?;
-    networks.retain(|network| is_wanted(network, filters));
+    networks.retain(|network| is_wanted(network, &filters));
     if filters.has("dangling") {
         let services = client.services().await?;
         networks.retain(|network| {
@@ -149,7 +149,7 @@ mod tests {
         let check = |filter: &str, expected: &[&str]| {
             let given = [Filter::parse(filter).unwrap()];
             let filters = Filters::new(&given, KEYS).unwrap();
-            let found = all.iter().filter(|network| is_wanted(network, filters));
+            let found = all.iter().filter(|network| is_wanted(network, &filters));
             assert_eq!(found.map(Network::name).collect::<Vec<_>>(), expected, "{filter}");
         };
         check("name=end", &["backend"]);

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use shoal_api::{RemoveNetworkRequest, Task};
+use shoal_api::{ErrorReason, RemoveNetworkRequest, Task};
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::Client;
 use crate::each::each;
-use crate::resolve::resolve;
 
 /// Between two attempts to remove a network.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -27,7 +27,8 @@ pub async fn run(client: &Client, words: &[String]) -> Result<()> {
             Err(error) if is_used_by_task(&error) => error,
             outcome => return outcome,
         };
-        let grace = grace_period(&client.tasks().await?, id).ok_or(refusal)?;
+        let grace =
+            grace_period(&client.tasks_and_forwarders(&[], &[]).await?, id).ok_or(refusal)?;
         eprintln!("Waiting for the tasks on network {word} to stop");
         remove(client, id, deadline(grace)).await
     })
@@ -55,7 +56,7 @@ pub(crate) async fn remove(client: &Client, id: &str, deadline: Instant) -> Resu
 
 fn is_used_by_task(error: &anyhow::Error) -> bool {
     let status = error.downcast_ref::<tonic::Status>();
-    status.is_some_and(|status| status.message().contains("is in use by task"))
+    status.is_some_and(|status| ErrorReason::of(status) == ErrorReason::NetworkHasTasks)
 }
 
 /// The longest of a network's tasks; `None` if one is an attached container, which keeps running.

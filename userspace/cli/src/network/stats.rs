@@ -80,7 +80,10 @@ async fn name(client: &Client, traffic: &mut TrafficResponse) {
         return;
     }
     // Elsewhere their ids must do.
-    let Ok(Ok(tasks)) = timeout(NAME_LOOKUP_TIMEOUT, client.tasks()).await else { return };
+    let Ok(Ok(tasks)) = timeout(NAME_LOOKUP_TIMEOUT, client.tasks_and_forwarders(&[], &[])).await
+    else {
+        return;
+    };
     for place in traffic.tasks.iter_mut().filter_map(|it| it.task.as_mut()) {
         if let Some(task) = tasks.iter().find(|task| task.id == place.task_id) {
             (place.name, place.service) = (task.name(), task.service_name.clone());

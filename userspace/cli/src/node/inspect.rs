@@ -1,12 +1,12 @@
 //! `shoal node inspect`: whole nodes with Docker's field names, by a template, or for people.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use shoal_api::Node;
+use shoal_docker_model::document::Roots;
 
-use super::{Reachability, View, pretty};
+use super::{View, pretty};
 use crate::client::Client;
-use crate::cluster::tls::Roots;
-use crate::inspect::{Document as _, Style};
+use crate::inspect::{self, Style};
 use crate::say;
 
 /// Flags and arguments of `shoal node inspect`.
@@ -30,7 +30,8 @@ pub(super) async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let roots = client.cluster().await.map(|cluster| Roots::of(&cluster)).unwrap_or_default();
     let found: Vec<_> = args.nodes.iter().map(|word| view.find(word)).collect();
     let nodes: Vec<&Node> = found.iter().filter_map(|found| found.as_ref().ok().copied()).collect();
-    let documents: Vec<Value> = nodes.iter().map(|node| document(node, &view, &roots)).collect();
+    let documents: Vec<Value> =
+        nodes.iter().map(|node| inspect::node(node, &view.managers, &roots)).collect();
     say(&args.style.text(&documents, pretty::text)?);
     for node in found {
         node?;
@@ -38,30 +39,15 @@ pub(super) async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All of a node: what the store has of it, and how the leader sees it.
-fn document(node: &Node, view: &View, roots: &Roots) -> Value {
-    let mut document = node.document();
-    if let Some(tls) = roots.issuer(node) {
-        document["Description"]["TLSInfo"] = tls.document();
-    }
-    if let (Some(manager), Some(reachability)) = (&node.manager, view.reachability(node)) {
-        let mut status = json!({ "Reachability": reachability.word(), "Addr": manager.addr });
-        if reachability == Reachability::Leader {
-            status["Leader"] = true.into();
-        }
-        document["ManagerStatus"] = status;
-    }
-    document
-}
-
 #[cfg(test)]
 pub mod tests {
+    use serde_json::json;
     use shoal_api::{
         ManagerStatus, Meta, NodeDescription, NodeRole, NodeSpec, NodeState, NodeStatus,
     };
 
     use super::*;
-    use crate::cluster::tls::tests::{ROOT, cluster, under};
+    use crate::cluster::fixtures::{ROOT, cluster, under};
 
     /// A manager that leads, with all that can be known of it.
     pub fn manager() -> Value {
@@ -94,11 +80,13 @@ pub mod tests {
         let node = Node { id: "nodeID".into(), ..node };
         let view = View {
             nodes: Vec::new(),
-            leader: "nodeID".into(),
-            reachable: vec!["nodeID".into()],
+            managers: shoal_docker_model::document::Managers {
+                leader: "nodeID".into(),
+                reachable: vec!["nodeID".into()],
+            },
             own: String::new(),
         };
-        document(&node, &view, &Roots::of(&cluster(None)))
+        inspect::node(&node, &view.managers, &Roots::of(&cluster(None)))
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! `shoal node ls`.
 
 use shoal_api::{Node, NodeState};
+use shoal_docker_model::document::Reachability;
+use shoal_docker_model::document::Roots;
+use shoal_docker_model::filter::{Filter, Filters};
 
-use super::{Reachability, View};
+use super::View;
 use crate::client::Client;
-use crate::cluster::tls::{self, Roots};
-use crate::filter::{Filter, Filters};
 use crate::human::{capitalized, natural};
 use crate::listing::{Format, Listing, Output};
 use crate::say;
@@ -61,16 +62,16 @@ pub(super) async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn render(mut view: View, filters: &Filters<'_>, roots: &Roots, output: &Output) -> String {
+fn render(mut view: View, filters: &Filters, roots: &Roots, output: &Output) -> String {
     let mut nodes = std::mem::take(&mut view.nodes);
-    nodes.retain(|node| is_wanted(node, filters));
+    nodes.retain(|node| filters.admits_node(node));
     nodes.sort_by(|a, b| natural(a.hostname(), b.hostname()).then_with(|| a.id.cmp(&b.id)));
     let has_problem = nodes.iter().any(|node| !problem(node).is_empty());
     let columns = if has_problem { WITH_PROBLEM } else { COLUMNS };
     let mut listing = Listing::new(columns);
     for node in &nodes {
         let own = node.id == view.own;
-        let reachability = view.reachability(node);
+        let reachability = view.managers.reachability(node);
         let manager = match reachability {
             None => String::new(),
             Some(Reachability::Leader) => "Leader".to_owned(),
@@ -96,7 +97,7 @@ fn render(mut view: View, filters: &Filters<'_>, roots: &Roots, output: &Output)
                 ("Role", node.role().word().into()),
                 ("Address", node.data_path_addr.clone().into()),
                 ("Problem", problem(node).into()),
-                ("TLSStatus", tls::status(roots.is_current(node)).into()),
+                ("TLSStatus", tls_status(roots.is_current(node)).into()),
             ],
         );
     }
@@ -112,16 +113,13 @@ fn problem(node: &Node) -> &str {
     }
 }
 
-fn is_wanted(node: &Node, filters: &Filters<'_>) -> bool {
-    let none = std::collections::BTreeMap::new();
-    filters.any("id", |id| node.id.starts_with(id))
-        && filters.any("name", |name| node.hostname().starts_with(name))
-        && filters.any("role", |wanted| node.role().word() == wanted)
-        // A node is accepted by its token: nobody waits for a person.
-        && filters.any("membership", |wanted| wanted == "accepted")
-        && filters.labels("node.label", node.spec.as_ref().map_or(&none, |spec| &spec.labels))
-        // Labels of the engine.
-        && filters.labels("label", node.description.as_ref().map_or(&none, |node| &node.labels))
+/// Docker's word for whether a certificate is under the desired root.
+fn tls_status(current: Option<bool>) -> &'static str {
+    match current {
+        Some(true) => "Ready",
+        Some(false) => "Needs Rotation",
+        None => "Unknown",
+    }
 }
 
 #[cfg(test)]
@@ -129,7 +127,7 @@ mod tests {
     use shoal_api::{ManagerStatus, NodeDescription, NodeRole, NodeSpec, NodeStatus, Obstacle};
 
     use super::*;
-    use crate::cluster::tls::tests::{cluster, under};
+    use crate::cluster::fixtures::{cluster, under};
 
     fn node(id: char, hostname: &str, role: NodeRole, state: NodeState) -> Node {
         Node {
@@ -160,8 +158,10 @@ mod tests {
                 node('c', "n9", NodeRole::Worker, NodeState::Ready),
                 node('d', "n2", NodeRole::Manager, NodeState::Ready),
             ],
-            leader: id('d'),
-            reachable: vec![id('a'), id('d')],
+            managers: shoal_docker_model::document::Managers {
+                leader: id('d'),
+                reachable: vec![id('a'), id('d')],
+            },
             own: id('a'),
         }
     }
@@ -242,8 +242,10 @@ bbbbbbbbbbbbbbbbbbbbbbbbb     n10        Down      Active         Unreachable   
         let status = |node: Node| {
             let view = View {
                 nodes: vec![node],
-                leader: String::new(),
-                reachable: Vec::new(),
+                managers: shoal_docker_model::document::Managers {
+                    leader: String::new(),
+                    reachable: Vec::new(),
+                },
                 own: String::new(),
             };
             let output = Output { format: "{{.TLSStatus}}".parse().unwrap(), quiet: false };

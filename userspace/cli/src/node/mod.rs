@@ -8,10 +8,11 @@ mod pretty;
 mod update;
 
 use clap::Subcommand;
-use shoal_api::{InfoRequest, ListNodesResponse, Node, NodeRole, NodeState, RemoveNodeRequest};
+use shoal_api::{InfoRequest, ListNodesResponse, Node, NodeRole, RemoveNodeRequest};
+use shoal_docker_model::document::Managers;
+use shoal_docker_model::resolve::{ResolveError, resolve};
 
 use crate::client::Client;
-use crate::resolve::{ResolveError, resolve};
 use crate::{say, sentence, task};
 
 /// Verbs of `shoal node`.
@@ -75,8 +76,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
 /// The nodes, and which of them this one is.
 struct View {
     nodes: Vec<Node>,
-    leader: String,
-    reachable: Vec<String>,
+    managers: Managers,
     own: String,
 }
 
@@ -84,45 +84,12 @@ impl View {
     async fn read(client: &Client) -> anyhow::Result<Self> {
         let ListNodesResponse { nodes, leader_id, reachable } = client.list_nodes().await?;
         let own = client.local().await?.info(InfoRequest {}).await?.into_inner().node_id;
-        Ok(Self { nodes, leader: leader_id, reachable, own })
+        Ok(Self { nodes, managers: Managers { leader: leader_id, reachable }, own })
     }
 
     /// The node that a word means.
     fn find(&self, word: &str) -> Result<&Node, ResolveError> {
         resolve(if word == "self" { &self.own } else { word }, &self.nodes)
-    }
-
-    /// How the leader reaches a manager; `None` for a worker.
-    fn reachability(&self, node: &Node) -> Option<Reachability> {
-        node.manager.as_ref()?;
-        Some(match node.state() {
-            _ if node.id == self.leader => Reachability::Leader,
-            _ if self.reachable.contains(&node.id) => Reachability::Reachable,
-            // A manager of an older release does not say whom it reaches.
-            NodeState::Ready if self.reachable.is_empty() => Reachability::Reachable,
-            NodeState::Unknown if self.reachable.is_empty() => Reachability::Unknown,
-            _ => Reachability::Unreachable,
-        })
-    }
-}
-
-/// How a manager stands with the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reachability {
-    Leader,
-    Reachable,
-    Unreachable,
-    Unknown,
-}
-
-impl Reachability {
-    /// Docker's word; the leader reaches itself.
-    fn word(self) -> &'static str {
-        match self {
-            Self::Leader | Self::Reachable => "reachable",
-            Self::Unreachable => "unreachable",
-            Self::Unknown => "unknown",
-        }
     }
 }
 
@@ -134,7 +101,7 @@ async fn ps(client: &Client, list: &task::List, mut words: Vec<String>) -> anyho
     let found: Vec<_> = words.iter().map(|word| view.find(word)).collect();
     let ids: Vec<&str> = found.iter().flatten().map(|node| node.id.as_str()).collect();
     if !ids.is_empty() {
-        let tasks = client.tasks_of(&[], &ids).await?;
+        let tasks = client.tasks_and_forwarders(&[], &ids).await?;
         say(&task::show(tasks, &view.nodes, &client.services().await?, list)?);
     }
     for node in found {
@@ -171,7 +138,9 @@ async fn rm(client: &Client, words: &[String], force: bool) -> anyhow::Result<()
 
 #[cfg(test)]
 mod tests {
+    use shoal_api::NodeState;
     use shoal_api::{ManagerStatus, NodeStatus};
+    use shoal_docker_model::document::Reachability;
 
     use super::*;
 
@@ -185,20 +154,31 @@ mod tests {
         };
         let mut view = View {
             nodes: Vec::new(),
-            leader: "a".into(),
-            reachable: vec!["a".into(), "b".into()],
+            managers: Managers { leader: "a".into(), reachable: vec!["a".into(), "b".into()] },
             own: "a".into(),
         };
-        assert_eq!(view.reachability(&node("a", NodeState::Down)), Some(Reachability::Leader));
-        assert_eq!(view.reachability(&node("b", NodeState::Down)), Some(Reachability::Reachable));
         assert_eq!(
-            view.reachability(&node("c", NodeState::Ready)),
+            view.managers.reachability(&node("a", NodeState::Down)),
+            Some(Reachability::Leader)
+        );
+        assert_eq!(
+            view.managers.reachability(&node("b", NodeState::Down)),
+            Some(Reachability::Reachable)
+        );
+        assert_eq!(
+            view.managers.reachability(&node("c", NodeState::Ready)),
             Some(Reachability::Unreachable)
         );
         let worker = Node { manager: None, ..node("b", NodeState::Ready) };
-        assert_eq!(view.reachability(&worker), None);
-        view.reachable.clear();
-        assert_eq!(view.reachability(&node("c", NodeState::Ready)), Some(Reachability::Reachable));
-        assert_eq!(view.reachability(&node("c", NodeState::Unknown)), Some(Reachability::Unknown));
+        assert_eq!(view.managers.reachability(&worker), None);
+        view.managers.reachable.clear();
+        assert_eq!(
+            view.managers.reachability(&node("c", NodeState::Ready)),
+            Some(Reachability::Reachable)
+        );
+        assert_eq!(
+            view.managers.reachability(&node("c", NodeState::Unknown)),
+            Some(Reachability::Unknown)
+        );
     }
 }

@@ -78,7 +78,8 @@ fn write(out: &mut String, node: &Value) -> std::fmt::Result {
             writeln!(out, " - {key}={}", value.as_str().unwrap_or_default())?;
         }
     }
-    if let Some(tls) = node.pointer("/Description/TLSInfo") {
+    if let Some(tls) = node.pointer("/Description/TLSInfo").filter(|it| it["TrustRoot"].is_string())
+    {
         writeln!(out, "TLS Info:")?;
         writeln!(out, " TrustRoot:\n{}", tls["TrustRoot"].as_str().unwrap_or_default())?;
         let field = |name: &str| tls[name].as_str().unwrap_or_default().to_owned();
@@ -93,7 +94,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cluster::tls::tests::ROOT;
+    use crate::cluster::fixtures::ROOT;
     use crate::inspect::spec;
     use crate::node::inspect::tests::manager;
     use crate::parse;

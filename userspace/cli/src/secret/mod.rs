@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use shoal_api::{FileKind, FileSpec, Meta, RemoveConfigRequest, RemoveSecretRequest};
+use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::resolve::{Named, resolve};
 
 use crate::client::Client;
 use crate::each::each;
-use crate::filter::{Filter, Filters};
 use crate::human::{duration, natural, now_ns};
 use crate::listing::{Listing, Output};
-use crate::resolve::{Named, resolve};
 use crate::say;
 
 /// Verbs of `shoal secret`.
@@ -144,7 +144,7 @@ fn ls(kind: FileKind, files: impl Iterator<Item = File>, args: &List) -> anyhow:
 fn render(
     kind: FileKind,
     files: impl Iterator<Item = File>,
-    filters: &Filters<'_>,
+    filters: &Filters,
     output: &Output,
     now_ns: u64,
 ) -> String {

@@ -1,9 +1,9 @@
 //! The one way that a service is written: read, change, compare and swap.
 
 use shoal_api::{Service, ServiceSpec, UpdateServiceRequest};
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::{Client, out_of_sequence};
-use crate::resolve::resolve;
 
 /// Writers that take turns with others give up after so many lost races.
 const ATTEMPTS: usize = 5;

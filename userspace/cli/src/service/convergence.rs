@@ -76,6 +76,8 @@ pub struct Convergence {
     pub stuck: Option<String>,
     /// The scheduler's typed form of that reason, if no node fits.
     pub unschedulable: Option<Unschedulable>,
+    /// The error of a task that runs, but on a port that no client reaches.
+    pub wrong_port: Option<String>,
     /// Why a global service has no place at all.
     pub nowhere: Option<String>,
     /// What the orchestrator says of the update, and why.
@@ -193,6 +195,10 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
         stuck: stuck.map(|task| err(task).to_owned()),
         unschedulable: stuck.and_then(Task::unschedulable).cloned(),
         nowhere: counted.wanted.is_none().then(|| unschedulable::nowhere(service, nodes)).flatten(),
+        wrong_port: places.values().find_map(|tasks| {
+            let status = tasks[0].status.as_ref().filter(|_| runs(tasks[0]))?;
+            (status.reason() == shoal_api::ErrorReason::WrongTargetPort).then(|| status.err.clone())
+        }),
         places: shown(mode, &places),
         spec_version: service.spec_version,
         update: (status.state(), status.message),
@@ -288,7 +294,7 @@ fn with_canaries(service: &Service, places: &ByPlace<'_>, counted: Convergence) 
     let is_up = |task: &&&Task| runs(task) && task.spec_version == service.spec_version;
     let running = places.values().flatten().filter(is_up).count() as u64;
     let next = format!(
-        "with a canary on {} of new connections: go on with `shoal service promote {name}` or \
+        "with a canary on {} of new connections: continue with `shoal service promote {name}` or \
          `shoal service rollback {name}`",
         percent(policy.canary)
     );
@@ -341,9 +347,7 @@ fn alike(service: &Service, tasks: &[&Task], refused: bool) -> Option<String> {
     let mut reasons = current.filter_map(|task| match task.state() {
         TaskState::Rejected if refused => Some(err(task)),
         TaskState::Failed if !refused => Some(err(task)),
-        TaskState::Complete if !refused && !is_job => {
-            Some("the task ended by itself, with exit code 0")
-        }
+        TaskState::Complete if !refused && !is_job => Some("the task exited with code 0"),
         _ => None,
     });
     let first = reasons.next()?;

@@ -208,7 +208,7 @@ fn tasks_keep_failing_when_the_last_three_of_a_place_ended_alike() {
 
     let ended = |world: World, version| world.task(1, version, TaskState::Complete, "");
     let ended = ended(ended(ended(World::new(1), 11), 12), 13);
-    let reason = "the task ended by itself, with exit code 0";
+    let reason = "the task exited with code 0";
     assert_eq!(ended.evaluate().failing.as_deref(), Some(reason));
 }
 

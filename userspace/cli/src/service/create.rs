@@ -1,7 +1,10 @@
 //! `shoal service create`.
 
 use clap::ValueEnum;
-use shoal_api::{CreateServiceRequest, Service, ServiceMode, ServiceSpec, labels, validate};
+use shoal_api::{
+    CreateServiceRequest, ExternalBackend, Service, ServiceMode, ServiceSpec, external, labels,
+    validate,
+};
 use tonic::Code;
 
 use super::flags::{Flags, Wait, container, lists, place, task};
@@ -25,12 +28,16 @@ pub struct Args {
     flags: Flags,
     #[command(flatten)]
     given: lists::Given,
+    /// Add an external backend, a server outside the cluster: IP[:PORT][,weight=N], where a task's
+    /// weight is 100. The service then needs no image. Repeatable.
+    #[arg(long, value_name = "BACKEND")]
+    backend: Vec<ExternalBackend>,
     /// Read environment variables from a file, one NAME[=VALUE] per line.
     #[arg(long, value_name = "FILE")]
     env_file: Vec<std::path::PathBuf>,
     /// Image, or rootfs:/DIR, then the command to run in it. All arguments after the image belong
     /// to the command, including those that begin with a dash.
-    #[arg(required = true, trailing_var_arg = true, value_name = "IMAGE")]
+    #[arg(required_unless_present = "backend", trailing_var_arg = true, value_name = "IMAGE")]
     image_and_command: Vec<String>,
 }
 
@@ -126,9 +133,13 @@ pub fn spec(args: Args, variable: impl Fn(&str) -> Option<String>) -> anyhow::Re
     let mut spec = ServiceSpec {
         name: args.name.unwrap_or_else(names::random),
         mode: mode.into(),
-        replicas: if mode.is_global() { 0 } else { 1 },
+        replicas: u64::from(!mode.is_global() && !args.image_and_command.is_empty()),
         ..ServiceSpec::default()
     };
+    spec.edit_balancing(|it| {
+        it.backends = args.backend;
+        external::sort(&mut it.backends);
+    });
     let mut words = args.image_and_command.into_iter();
     let container = container(&mut spec);
     container.image = words.next().unwrap_or_default();

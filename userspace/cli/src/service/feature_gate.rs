@@ -21,13 +21,20 @@ pub async fn check(
     let _ = labels::apply(&mut labelled, stored);
     let features = Feature::begun_by(stored, &labelled);
     for feature in features.filter(|it| it.level >= Feature::DENY_FROM.level) {
-        if let Some(node) = client.nodes().await?.iter().find(|node| feature.is_blocked_by(node)) {
-            anyhow::bail!(
-                "{} needs a newer release on node {}: upgrade or remove that node first",
-                feature.name,
-                node.hostname()
-            );
-        }
+        require(client, feature).await?;
+    }
+    Ok(())
+}
+
+/// # Errors
+/// A node is too old for the feature.
+pub async fn require(client: &Client, feature: Feature) -> anyhow::Result<()> {
+    if let Some(node) = client.nodes().await?.iter().find(|node| feature.is_blocked_by(node)) {
+        anyhow::bail!(
+            "{} needs a newer release on node {}: upgrade or remove that node first",
+            feature.name,
+            node.hostname()
+        );
     }
     Ok(())
 }

@@ -3,10 +3,10 @@
 //! Source: `docker/cli`, opts/{secret,config}.go and cli/command/service/parse.go.
 
 use shoal_api::FileReference;
+use shoal_docker_model::resolve::Named;
 use shoal_stack::units;
 
 use crate::client::Client;
-use crate::resolve::Named;
 
 /// `key`, or `source=key,target=tls/key,uid=1000,gid=1000,mode=0400`. The id comes later.
 ///
@@ -68,8 +68,14 @@ pub async fn identify(
 fn fill_in<T: Named>(references: &mut [FileReference], files: &[T]) -> anyhow::Result<()> {
     for reference in references {
         let found = files.iter().find(|file| file.name() == reference.name);
-        let missing = || anyhow::anyhow!("{} not found: {}", T::KIND, reference.name);
-        reference.id = found.ok_or_else(missing)?.id().to_owned();
+        // A stack's files have a suffix for each version of their content.
+        let mut versions =
+            files.iter().filter(|it| shoal_stack::is_version_of(&it.name(), &reference.name));
+        let found = found.or_else(|| versions.next().filter(|_| versions.next().is_none()));
+        let hint = || shoal_api::suggest::hint(&reference.name, files.iter().map(T::name));
+        let missing = || anyhow::anyhow!("{} not found: {}{}", T::WORD, reference.name, hint());
+        let file = found.ok_or_else(missing)?;
+        (reference.id, reference.name) = (file.id().to_owned(), file.name());
     }
     Ok(())
 }

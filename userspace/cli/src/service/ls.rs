@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::{Node, NodeState, Service, ServiceMode, ServiceStatus, Task, TaskState};
+use shoal_docker_model::filter::{Filter, Filters};
 
+use super::note::note;
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::{ahead, natural, now_ns};
 use crate::image::without_digest;
-use crate::listing::{Format, Listing, Output, short};
+use crate::listing::{Listing, Output, short};
 use crate::{publish, say, task};
 
 /// Flags of `shoal service ls`.
@@ -38,8 +39,9 @@ const COLUMNS: &[(&str, &str)] = &[
     ("PORTS", "Ports"),
     ("SCHEDULE", "Schedule"),
     ("NEXT RUN", "NextRun"),
+    ("NOTE", "Note"),
 ];
-/// The table has only these, as in Docker, unless it lists a scheduled job.
+/// The table has only these, as in Docker, and of the others those that are not empty.
 const DOCKER_COLUMNS: usize = 6;
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name"];
@@ -77,6 +79,8 @@ fn count(service: &Service, tasks: &[Task], nodes: &[Node]) -> ServiceStatus {
     let count = |tasks: usize| tasks as u64;
     ServiceStatus {
         service_id: service.id.clone(),
+        backends: None,
+        crash_loop_at_ns: 0,
         running_tasks: count(own().filter(runs).count()),
         desired_tasks: match service.mode() {
             ServiceMode::Replicated => service.replicas(),
@@ -92,18 +96,15 @@ fn count(service: &Service, tasks: &[Task], nodes: &[Node]) -> ServiceStatus {
 fn render(
     mut services: Vec<Service>,
     statuses: &[ServiceStatus],
-    filters: &Filters<'_>,
+    filters: &Filters,
     output: &Output,
     now_ns: u64,
 ) -> String {
     let statuses: BTreeMap<&str, &ServiceStatus> =
         statuses.iter().map(|status| (status.service_id.as_str(), status)).collect();
-    services.retain(|service| is_wanted(service, filters));
+    services.retain(|service| filters.admits_service(service));
     services.sort_by(|a, b| natural(a.name(), b.name()).then_with(|| a.id.cmp(&b.id)));
-    let is_plain =
-        output.format == Format::Table && services.iter().all(|it| it.schedule().is_none());
-    let columns = if is_plain { &COLUMNS[..DOCKER_COLUMNS] } else { COLUMNS };
-    let mut listing = Listing::new(columns);
+    let mut listing = Listing::new(COLUMNS).optional_from(DOCKER_COLUMNS);
     for service in &services {
         let status = statuses.get(service.id.as_str()).copied().cloned().unwrap_or_default();
         let spec = service.spec.clone().unwrap_or_default();
@@ -117,7 +118,7 @@ fn render(
             publish::show_ingress(&service.ports),
         ];
         cells.extend(schedule(service, now_ns));
-        cells.truncate(columns.len());
+        cells.push(note(service.update_status.as_ref(), status.crash_loop_at_ns, now_ns));
         listing.push(&short(&service.id), cells, vec![("FullID", service.id.clone().into())]);
     }
     listing.render(output)
@@ -126,7 +127,8 @@ fn render(
 /// `2/3`, `2/3 (max 1 per node)`, and of a job `1/1 (2/3 completed)`.
 fn replicas(service: &Service, status: &ServiceStatus) -> String {
     let ServiceStatus { running_tasks, desired_tasks, completed_tasks, .. } = status;
-    let now = format!("{running_tasks}/{desired_tasks}");
+    let backends = status.backends.map(|it| format!(" ({it})")).unwrap_or_default();
+    let now = format!("{running_tasks}/{desired_tasks}{backends}");
     let spec = service.spec.as_ref();
     match service.mode() {
         ServiceMode::ReplicatedJob => {
@@ -158,15 +160,6 @@ fn schedule(service: &Service, now_ns: u64) -> [String; 2] {
     [format!("{} ({})", schedule.cron, schedule.zone_name()), next]
 }
 
-fn is_wanted(service: &Service, filters: &Filters<'_>) -> bool {
-    let none = BTreeMap::new();
-    let labels = service.spec.as_ref().map_or(&none, |spec| &spec.labels);
-    filters.any("id", |id| service.id.starts_with(id))
-        && filters.any("name", |name| service.name().starts_with(name))
-        && filters.any("mode", |mode| service.mode().word() == mode)
-        && filters.labels("label", labels)
-}
-
 #[cfg(test)]
 mod tests {
     use shoal_api::{
@@ -175,6 +168,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::listing::Format;
 
     fn service(name: &str, mode: ServiceMode) -> Service {
         let container = ContainerSpec { image: "rootfs:/".into(), ..ContainerSpec::default() };
@@ -207,6 +201,8 @@ mod tests {
             a,
         ];
         let status = |service: &Service| ServiceStatus {
+            backends: None,
+            crash_loop_at_ns: 0,
             service_id: service.id.clone(),
             running_tasks: 1,
             desired_tasks: 2,

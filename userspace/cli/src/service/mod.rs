@@ -9,11 +9,13 @@ mod envfile;
 pub mod feature_gate;
 mod files;
 mod flags;
+pub mod help;
 mod inspect;
 mod ls;
 mod mount;
 mod names;
 mod networks;
+mod note;
 mod pretty;
 mod progress;
 mod rebalance;
@@ -27,9 +29,9 @@ mod update;
 pub mod warnings;
 
 use clap::Subcommand;
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::Client;
-use crate::resolve::resolve;
 use crate::{logs, say, task};
 
 pub use change::{Change, change};
@@ -108,12 +110,13 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             let found: Vec<_> = words.iter().map(|word| resolve(word, &services)).collect();
             let ids: Vec<&str> = found.iter().flatten().map(|s| s.id.as_str()).collect();
             if !ids.is_empty() {
-                let (tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
+                let (tasks, nodes) =
+                    (client.tasks_and_forwarders(&ids, &[]).await?, client.nodes().await?);
                 let placeless = |service: &shoal_api::Service| {
                     let why = unschedulable::nowhere(service, &nodes)?;
                     let mut own = tasks.iter().filter(|task| task.service_id == service.id);
                     own.all(|task| task.state().is_terminal())
-                        .then(|| format!("No node fits service {}: {why}", service.name()))
+                        .then(|| format!("No suitable node for service {}: {why}", service.name()))
                 };
                 let notes: Vec<_> = found.iter().flatten().filter_map(|it| placeless(it)).collect();
                 say(&task::show(tasks, &nodes, &services, &list)?);

@@ -1,9 +1,9 @@
 //! The networks of a service as the command line names them.
 
 use shoal_api::{BRIDGE, NetworkAttachmentConfig};
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::Client;
-use crate::resolve::resolve;
 
 /// `backend`, or `name=backend,alias=db`. Source: `docker/cli`, opts/network.go.
 ///

@@ -4,13 +4,13 @@ use std::fmt::{Display, Result, Write as _};
 
 use serde::Deserialize;
 use serde_json::Value;
+use shoal_docker_model::time;
 use shoal_docker_model::{
     ContainerSpec, EndpointSpec, File, HealthConfig, LogDriver, Mode, Placement, Port, Resources,
     ServiceSpec, UpdateConfig,
 };
 
 use crate::human::{ago, ahead, bytes, go_duration};
-use crate::instant;
 
 /// The text of a service's document.
 pub fn text(service: &Value, now_ns: u64) -> String {
@@ -137,7 +137,10 @@ fn balancing(out: &mut String, policy: &Value) -> Result {
         ("Outlier Ejection", (policy["OutlierEjection"] == false).then(|| "off".to_owned())),
     ];
     let line = |(name, value): (&str, Option<String>)| Some(format!("{name}:\t{}", value?));
-    section(out, "Balancing", lines.into_iter().filter_map(line))
+    let backend =
+        |it: &Value| format!("Backend:\t{}, weight {}", word(&it["Address"]), it["Weight"]);
+    let backends = policy["Backends"].as_array().into_iter().flatten().map(backend);
+    section(out, "Balancing", lines.into_iter().filter_map(line).chain(backends))
 }
 
 fn readiness(out: &mut String, check: &Value) -> Result {
@@ -156,13 +159,13 @@ fn schedule(out: &mut String, schedule: &Value, job: &Value, now_ns: u64) -> Res
     writeln!(out, " On Overlap:\t{}", word(&schedule["Overlap"]))?;
     let time = |name: &str, relative: fn(u64, u64) -> String| {
         let text = word(&job[name]);
-        instant::parse(text, now_ns).ok().map(|at| format!("{text} ({})", relative(at, now_ns)))
+        time::past(text, now_ns).ok().map(|at| format!("{text} ({})", relative(at, now_ns)))
     };
     if let Some(last) = time("LastExecution", ago) {
         writeln!(out, " Last Run:\t{last}")?;
     }
     if job["Queued"] == true {
-        writeln!(out, " Queued:\tone run, until the last one has stopped")?;
+        writeln!(out, " Queued:\tone run, waiting for the previous run to finish")?;
     }
     if let Some(next) = time("NextExecution", ahead) {
         writeln!(out, " Next Run:\t{next}")?;
@@ -174,7 +177,7 @@ fn schedule(out: &mut String, schedule: &Value, job: &Value, now_ns: u64) -> Res
 }
 
 fn update_status(out: &mut String, status: &Value, now_ns: u64) -> Result {
-    let since = |value: &Value| instant::parse(word(value), now_ns).ok().map(|at| ago(at, now_ns));
+    let since = |value: &Value| time::past(word(value), now_ns).ok().map(|at| ago(at, now_ns));
     let state = word(&status["State"]);
     writeln!(out, "UpdateStatus:\n State:\t\t{state}")?;
     if let Some(started) = since(&status["StartedAt"]) {

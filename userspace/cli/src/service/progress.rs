@@ -119,7 +119,8 @@ impl Progress {
     pub fn nowhere(&mut self, convergence: &Convergence) {
         let why = convergence.nowhere.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         self.warn(&format!(
-            "verify: No node fits the service{why}. Its tasks start as soon as one does"
+            "verify: No suitable node for the service{why}. Its tasks start as soon as one is \
+             available"
         ));
         self.stop();
     }
@@ -217,8 +218,8 @@ pub(super) fn overall(convergence: &Convergence) -> Vec<String> {
     vec![match behind {
         0 => line,
         _ if *done < wanted => line,
-        1 => format!("{line}, waiting for 1 node to hold them"),
-        _ => format!("{line}, waiting for {behind} nodes to hold them"),
+        1 => format!("{line}, waiting for 1 node to apply the routes"),
+        _ => format!("{line}, waiting for {behind} nodes to apply the routes"),
     }]
 }
 
@@ -276,7 +277,7 @@ mod tests {
             assert_eq!(overall(&convergence), [expected]);
         };
         check(2, 3, "overall progress: 2 out of 3 tasks");
-        check(3, 2, "overall progress: 3 out of 3 tasks, waiting for 2 nodes to hold them");
+        check(3, 2, "overall progress: 3 out of 3 tasks, waiting for 2 nodes to apply the routes");
         check(3, 0, "overall progress: 3 out of 3 tasks");
         let back = Convergence {
             update: (UpdateState::RollbackStarted, String::new()),

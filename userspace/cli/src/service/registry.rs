@@ -13,8 +13,8 @@ pub async fn pin(
     image: &mut String,
     login: Option<&PullOptions>,
 ) -> Vec<Platform> {
-    // Directories of nodes have no digest, and some names have one.
-    let Some(name) = Reference::parse(image).ok().filter(|name| name.digest().is_none()) else {
+    // Directories of nodes have no digest.
+    let Ok(name) = Reference::parse(image) else {
         return Vec::new();
     };
     let registry_auth = login.map(|login| login.registry_auth.clone()).unwrap_or_default();
@@ -22,6 +22,9 @@ pub async fn pin(
         let request = ResolveImageRequest { image: image.clone(), registry_auth };
         anyhow::Ok(client.images().await?.resolve(request).await?.into_inner())
     };
+    if name.digest().is_some() {
+        return asked.await.map(|it| it.platforms).unwrap_or_default();
+    }
     if let Ok(resolved) = asked.await {
         *image = name.pinned(&resolved.digest).familiar();
         return resolved.platforms;

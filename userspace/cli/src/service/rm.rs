@@ -1,10 +1,10 @@
 //! `shoal service rm`.
 
 use shoal_api::RemoveServiceRequest;
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::Client;
 use crate::each::each;
-use crate::resolve::resolve;
 
 /// Removes what the words mean.
 ///

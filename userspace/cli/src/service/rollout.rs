@@ -6,6 +6,8 @@
 //! whether the change is there. So are tasks that end alike again and again, and places that no
 //! task can come to; the service stays. Ctrl-C ends the waiting and not the change.
 
+mod backends;
+mod failure;
 mod multi_service;
 mod poll_interval;
 
@@ -29,6 +31,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 const STUCK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long nodes may refuse tasks for one reason, before all that could be tried were.
 const REJECTED_TIMEOUT: Duration = Duration::from_secs(45);
+/// How long a running task may listen only on ports that are not published.
+const WRONG_PORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a global service may be without any task: the managers make them within milliseconds.
 const NO_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -101,7 +105,7 @@ impl Watch {
         let same = self.stuck.take().filter(|(known, _)| *known == cause);
         let (_, since) = self.stuck.insert(same.unwrap_or((cause, now)));
         let is_over = now.saturating_duration_since(*since) >= limit;
-        is_over.then(|| Next::Stop(format!("it waits for tasks that do not come: {reason}")))
+        is_over.then(|| Next::Stop(format!("its tasks cannot be started: {reason}")))
     }
 
     fn next(&mut self, convergence: &Convergence, now: Instant) -> Next {
@@ -129,6 +133,13 @@ impl Watch {
             && convergence.spec_version != self.spec_version;
         let since = *self.since.get_or_insert(now);
         let left = convergence.monitor.saturating_sub(now.saturating_duration_since(since));
+        if let Some(error) = convergence.wrong_port.as_ref().filter(|_| !went_back) {
+            // A slow server may open its management port first.
+            return match now.saturating_duration_since(since) < WRONG_PORT_TIMEOUT {
+                true => Next::Wait,
+                false => Next::Stop(format!("clients cannot reach it: {error}")),
+            };
+        }
         match () {
             () if went_back => Next::Stop(format!("service rolled back: {message}")),
             // The orchestrator has watched them already.
@@ -164,7 +175,7 @@ pub async fn wait(
         }
         over = policy.over() => {
             progress.stop();
-            let why = blocker.map(|why| format!(". It waits: {why}")).unwrap_or_default();
+            let why = blocker.map(|why| format!(". Pending: {why}")).unwrap_or_default();
             Err(anyhow::anyhow!("service {}: {over}{why}", service.name()))
         }
         signal = tokio::signal::ctrl_c() => {
@@ -201,6 +212,7 @@ async fn follow(
     progress: &mut Progress,
     blocker: &mut Option<String>,
 ) -> anyhow::Result<()> {
+    backends::wait(client, service).await?;
     let mut interval = PollInterval::default();
     let mut answered = Instant::now();
     let mut watch = Watch::new(operation, service.spec_version);
@@ -228,11 +240,8 @@ async fn follow(
                 return Ok(());
             }
             Next::Stop(reason) => {
-                let name = service.name();
-                anyhow::bail!(
-                    "service {name}: {reason}\n`shoal service ps {name}` and `shoal service logs {name}` \
-                     show more; the service stays"
-                );
+                let details = failure::explain(client, service).await;
+                anyhow::bail!("service {}: {reason}\n{details}", service.name());
             }
         }
     }
@@ -357,25 +366,25 @@ mod tests {
         case.look(0, &stuck("no room"), Next::Wait);
         case.look(10, &stuck("no node"), Next::Wait);
         case.look(20, &stuck("no node"), Next::Wait);
-        case.look(25, &stuck("no node"), stop("it waits for tasks that do not come: no node"));
+        case.look(25, &stuck("no node"), stop("its tasks cannot be started: no node"));
 
         let short = |free| Convergence { unschedulable: Some(<_>::default()), ..stuck(free) };
         let mut case = Case::new(Operation::Change);
         case.look(0, &short("1GiB free"), Next::Wait);
-        case.look(15, &short("2GiB free"), stop("it waits for tasks that do not come: 2GiB free"));
+        case.look(15, &short("2GiB free"), stop("its tasks cannot be started: 2GiB free"));
 
         // The old tasks of an update serve meanwhile.
         let mut case = Case::new(Operation::Change);
         let updating = Convergence { update: (Updating, String::new()), ..stuck("no node") };
         case.look(0, &updating, Next::Wait);
-        case.look(15, &updating, stop("it waits for tasks that do not come: no node"));
+        case.look(15, &updating, stop("its tasks cannot be started: no node"));
 
         let refusing =
             Convergence { refusing: Some("no image".into()), ..convergence(0, Never, 7) };
         let mut case = Case::new(Operation::Change);
         case.look(0, &refusing, Next::Wait);
         case.look(44, &refusing, Next::Wait);
-        case.look(45, &refusing, stop("it waits for tasks that do not come: no image"));
+        case.look(45, &refusing, stop("its tasks cannot be started: no image"));
 
         let nowhere = Convergence { wanted: None, ..convergence(0, Never, 7) };
         let mut case = Case::new(Operation::Change);

@@ -28,7 +28,7 @@ pub(super) fn nowhere(service: &Service, nodes: &[Node]) -> Option<String> {
 fn absence(node: &Node) -> Option<&'static str> {
     match node.availability() {
         _ if node.state() == NodeState::Unknown && node.silent_since().is_some() => {
-            Some("is silent")
+            Some("is unresponsive")
         }
         _ if node.state() != NodeState::Ready => Some("is down"),
         NodeAvailability::Drain => Some("is drained"),
@@ -68,7 +68,7 @@ mod tests {
     fn a_global_service_without_a_node_is_told_why() {
         let mut nodes = [node(1, "hdd"), node(2, "hdd"), node(3, "nvme")];
         let why = |constraint, nodes: &[Node]| nowhere(&service(constraint), nodes);
-        let named = "no node meets node.labels.disk==ssd: they have hdd, nvme";
+        let named = "no node meets node.labels.disk==ssd: available values are hdd, nvme";
         assert_eq!(why("node.labels.disk==ssd", &nodes).as_deref(), Some(named));
         nodes[0].spec.as_mut().unwrap().set_availability(NodeAvailability::Drain);
         assert_eq!(why("node.labels.disk==hdd", &nodes), None);

@@ -45,6 +45,8 @@ struct Edit {
     #[command(flatten)]
     flags: Flags,
     #[command(flatten)]
+    backends: super::flags::backends::Flags,
+    #[command(flatten)]
     added: lists::Added,
     #[command(flatten)]
     removed: lists::Removed,
@@ -126,7 +128,7 @@ pub async fn promote(client: &Client, args: OneService) -> anyhow::Result<()> {
     let mut seen = None;
     let promotion = |service: &Service| {
         let is_same = *seen.get_or_insert(service.spec_version) == service.spec_version;
-        anyhow::ensure!(is_same, "service {} was updated meanwhile", service.name());
+        anyhow::ensure!(is_same, "service {} was updated concurrently", service.name());
         Ok(Change::Promote)
     };
     let changed = change::change(client, &service, promotion).await?;
@@ -173,6 +175,7 @@ impl Edit {
             task(spec).force_update += 1;
         }
         self.flags.apply(spec)?;
+        self.backends.apply(spec)?;
         self.added.apply(&self.removed, spec, variable)
     }
 }
@@ -280,7 +283,7 @@ mod tests {
             ("--env-rm", "A", "B"),
         ] {
             let said = edit(&[flag, hit, flag, miss]).edit.removed.warnings(&spec);
-            let text = format!("{flag} {miss} removes nothing");
+            let text = format!("{flag} {miss} has no effect");
             assert!(said.len() == 1 && said[0].starts_with(&text), "{said:?}");
         }
     }

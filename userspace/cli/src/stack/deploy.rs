@@ -105,6 +105,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
             eprintln!("WARNING: node {node} was not checked: {why}");
         }
         say(&plan.show());
+        show_details(client, &plan, &present).await?;
         let hopeless = report.hopeless().join(", ");
         ensure!(hopeless.is_empty(), "every node would reject the tasks of {hopeless}");
         ensure!(templates.is_empty(), "a template cannot be expanded");
@@ -116,6 +117,18 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     let names = plan.names.clone();
     act(client, plan, args.wait).await?;
     sweep(client, &args, &names).await
+}
+
+/// On stderr, since scripts read the table.
+async fn show_details(client: &Client, plan: &Plan, present: &Present) -> Result<()> {
+    let (_, statuses) = client.services_with_status().await?;
+    for step in plan.services.iter().filter(|step| step.is_due()) {
+        let Some(Service { id, spec: Some(old), .. }) = &step.present else { continue };
+        let running =
+            statuses.iter().find(|it| it.service_id == *id).map_or(0, |it| it.running_tasks);
+        eprint!("{}", super::diff::show(&present.by_name(old), &step.spec, running));
+    }
+    Ok(())
 }
 
 /// Gives images their digests, and those that need not be asked for the ones that they have.
@@ -138,7 +151,9 @@ async fn images(client: &Client, stack: &mut Stack, present: &Present, args: &Ar
             known.insert(written.clone(), (image, platforms));
         }
         // A registry that does not answer is no reason to replace tasks.
-        let found = known.get(&written).filter(|(image, _)| asks && *image != written);
+        let found = known
+            .get(&written)
+            .filter(|(image, _)| asks && (*image != written || before.is_none()));
         let (image, platforms) = match (found, before.and_then(image_of)) {
             (Some(found), _) => found.clone(),
             (None, Some(before)) => before,
@@ -184,7 +199,7 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
         if !wait.detach && !before.is_empty() {
             let waited = service::wait_all(client, before, policy).await;
             let waited = waited.with_context(|| format!("stopped before service {name}"))?;
-            ensure!(waited, "interrupted before service {name}: deploy again to go on");
+            ensure!(waited, "interrupted before service {name}: deploy again to continue");
         }
         let (changed, until_complete) = (step.is_due(), step.completes);
         if changed {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use shoal_docker_model::filter::{Filter, Filters};
 use shoal_stack::NAMESPACE_LABEL;
 
 use super::present::is_of;
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::natural;
 use crate::listing::{Listing, Output};
 use crate::{say, service, task};
@@ -37,7 +37,7 @@ pub async fn stacks(client: &Client, args: &Args) -> Result<()> {
     Ok(())
 }
 
-fn render(names: impl Iterator<Item = String>, filters: &Filters<'_>, output: &Output) -> String {
+fn render(names: impl Iterator<Item = String>, filters: &Filters, output: &Output) -> String {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for name in names.filter(|name| filters.any("name", |start| name.starts_with(start))) {
         *counts.entry(name).or_default() += 1;
@@ -61,7 +61,7 @@ pub async fn tasks(client: &Client, list: &task::List, stack: &str) -> Result<()
         services.iter().filter(|it| it.spec.as_ref().is_some_and(|it| is_of(stack, &it.labels)));
     let ids: Vec<&str> = own.map(|service| service.id.as_str()).collect();
     ensure!(!ids.is_empty(), "nothing found in stack: {stack}");
-    let (tasks, nodes) = (client.tasks_of(&ids, &[]).await?, client.nodes().await?);
+    let (tasks, nodes) = (client.tasks_and_forwarders(&ids, &[]).await?, client.nodes().await?);
     say(&task::show(tasks, &nodes, &services, list)?);
     Ok(())
 }

@@ -71,7 +71,7 @@ impl Files {
         let first = self.compose_file.first().map_or("-", String::as_str);
         // Standard input has no directory but the one where the command is typed.
         let first = if first == "-" { Path::new("x") } else { Path::new(first) };
-        let first = std::path::absolute(first).context("cannot tell the current directory")?;
+        let first = std::path::absolute(first).context("cannot determine the current directory")?;
         let directory = first.parent().map_or_else(|| PathBuf::from("/"), Path::to_owned);
         let outside = HostContext {
             directory: &directory,

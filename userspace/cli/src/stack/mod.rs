@@ -7,6 +7,7 @@
 
 mod carry_over;
 mod deploy;
+mod diff;
 mod list;
 mod load;
 mod obstacles;

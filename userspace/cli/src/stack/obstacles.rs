@@ -57,7 +57,7 @@ pub fn placements(stack: &Stack, nodes: &[Node]) -> Vec<String> {
     let warning = |service: &Service| {
         let (key, why) = unschedulable(&service.spec, nodes)?;
         let (place, why) = (position(stack, service, &["deploy", key]), escape::terminal(&why));
-        Some(format!("{place}: no node would get tasks of {}: {why}", service.spec.name))
+        Some(format!("{place}: no suitable node for tasks of {}: {why}", service.spec.name))
     };
     let has_tasks = |it: &&Service| it.spec.mode().is_global() || it.spec.replicas > 0;
     stack.services.iter().filter(has_tasks).filter_map(warning).collect()
@@ -175,7 +175,7 @@ mod tests {
         let check = |node: &Node, deploy: &str, expected: Option<&str>| {
             let stack = stack(&format!("services:\n  a:\n    image: a\n    deploy: {{{deploy}}}"));
             let expected =
-                expected.map(|it| format!("f.yml:4: no node would get tasks of s_a: {it}"));
+                expected.map(|it| format!("f.yml:4: no suitable node for tasks of s_a: {it}"));
             assert_eq!(placements(&stack, std::slice::from_ref(node)), Vec::from_iter(expected));
         };
         let labelled = "placement: {constraints: [node.labels.db==1]}";

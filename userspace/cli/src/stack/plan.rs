@@ -93,23 +93,27 @@ impl Plan {
                 None if network.external && called == BRIDGE => {}
                 None if network.external => {
                     let help = format!("create it with `shoal network create {called}`");
-                    bail!(network.at.error(format!("network {called} is external and not there: {help}")));
+                    bail!(
+                        network.at.error(format!(
+                            "network {called} is external but does not exist: {help}"
+                        ))
+                    );
                 }
                 None => plan.networks.push(network.spec),
                 Some(_) if network.external => {}
                 Some(spec) if !is_of(name, &spec.labels) => bail!(network.at.error(format!(
-                    "network {called} is there and not of this stack: let it be `external`, or give \
-                     this one another name"
+                    "network {called} exists and does not belong to this stack: declare it \
+                     `external`, or use another name"
                 ))),
                 Some(spec) if network.spec.is_encrypted() && !spec.is_encrypted() => {
                     bail!(network.at.error(format!(
-                        "network {called} exists and is not encrypted, and networks do not change: \
+                        "network {called} exists and is not encrypted, and networks are immutable: \
                          remove the stack first, or give this network another name"
                     )))
                 }
                 Some(spec) if *spec != network.spec => plan.stays.push(format!(
-                    "network {called} keeps its settings: networks do not change, so remove the stack \
-                     before, or give this one another name"
+                    "network {called} keeps its settings: networks are immutable, so remove the \
+                     stack first, or give this one another name"
                 )),
                 Some(_) => {}
             }
@@ -139,11 +143,13 @@ impl Plan {
             let changes = match known.as_ref().and_then(|known| known.spec.as_ref()) {
                 None => Vec::new(),
                 Some(old) if !is_of(name, &old.labels) => bail!(service.at.error(format!(
-                    "service {} is there and not of this stack: remove it first with `shoal service rm`",
+                    "service {} exists and does not belong to this stack: remove it first with \
+                     `shoal service rm`",
                     spec.name
                 ))),
                 Some(old) if old.mode() != spec.mode() => bail!(service.at.error(format!(
-                    "service {0} is {1} and keeps its mode: remove it first with `shoal service rm {0}`",
+                    "service {0} is {1} and its mode is immutable: remove it first with `shoal \
+                     service rm {0}`",
                     spec.name,
                     old.mode().word()
                 ))),
@@ -201,7 +207,10 @@ impl Plan {
         if file.origin == Origin::External {
             if named.is_none() {
                 let help = format!("create it with `shoal {what} create {called} FILE`");
-                bail!(file.at.error(format!("{what} {called} is external and not there: {help}")));
+                bail!(
+                    file.at
+                        .error(format!("{what} {called} is external but does not exist: {help}"))
+                );
             }
             return Ok(());
         }
@@ -214,10 +223,13 @@ impl Plan {
                 }
                 spec
             }
-            None if file.origin == Origin::Named && named.is_some() => bail!(file.at.error(format!(
-                "{what} {called} is there with other data, or was not made by this stack, and data never \
-                 changes: give it another `name`, or none, and the stack chooses one for each version"
-            ))),
+            None if file.origin == Origin::Named && named.is_some() => {
+                bail!(file.at.error(format!(
+                    "{what} {called} exists with other data, or was not created by this stack, and \
+                 its data is immutable: give it another `name`, or none, and the stack chooses \
+                 one for each version"
+                )))
+            }
             None => {
                 let spec = file.new_version(random());
                 self.files.push(FileStep { kind, spec: spec.clone(), stored: None });

@@ -183,23 +183,19 @@ fn what_cannot_be_done_is_told_before_anything_is() {
     };
     let none = Present::default();
     let external = "services:\n  a: {image: a, networks: [n]}\nnetworks:\n  n: {external: true}\n";
-    refused(external, &none, "f.yml:4: network n is external and not there: create it with");
+    refused(external, &none, "f.yml:4: network n is external but does not exist: create it with");
     let external = "services:\n  a: {image: a, secrets: [k]}\nsecrets:\n  k: {external: true}\n";
-    refused(external, &none, "f.yml:4: secret k is external and not there: create it with");
+    refused(external, &none, "f.yml:4: secret k is external but does not exist: create it with");
     let present = deployed(FILE, Present::default());
     let global = FILE.replace("image: db:1", "image: db:1\n    deploy: {mode: global}");
-    refused(&global, &present, "f.yml:7: service s_db is replicated and keeps its mode");
+    refused(&global, &present, "f.yml:7: service s_db is replicated and its mode is immutable");
     let mut foreign = present.clone();
     foreign.services[0].spec.as_mut().unwrap().labels.clear();
-    refused(FILE, &foreign, "f.yml:7: service s_db is there and not of this stack");
+    refused(FILE, &foreign, "f.yml:7: service s_db exists and does not belong to this stack");
     let named = FILE.replace("content: one", "content: one\n    name: own");
     let present = deployed(&named, Present::default());
     assert_eq!(changes(&named, &present), ["unchanged services: 2"]);
-    refused(
-        &named.replace("one", "two"),
-        &present,
-        "f.yml:10: secret own is there with other data",
-    );
+    refused(&named.replace("one", "two"), &present, "f.yml:10: secret own exists with other data");
 }
 
 #[test]

@@ -148,6 +148,8 @@ fn mounts() -> Vec<Mount> {
         subpath: String::new(),
         tmpfs_size_bytes: 0,
         tmpfs_mode: None,
+        // Only the Engine API sets it, and it does not affect the task.
+        notation: None,
     };
     let [mut volume, mut tmpfs] = [Mount::default(), Mount::default()];
     volume.set_type(MountType::Volume);
@@ -237,6 +239,8 @@ fn task() -> TaskSpec {
     let value = Some(generic_resource::Value::Discrete(2));
     let generic = vec![GenericResource { kind: "SSD".into(), value }];
     TaskSpec {
+        // Only a standalone container has them.
+        engine_networks: 0,
         container: Some(container()),
         restart: Some(RestartPolicy {
             condition: RestartCondition::OnFailure.into(),
@@ -269,6 +273,7 @@ fn task() -> TaskSpec {
         attached_container: String::new(),
         // Docker's JSON has it only as labels.
         readiness: None,
+        external_backend: String::new(),
     }
 }
 
@@ -351,7 +356,10 @@ fn every_field_is_set() {
         "schedule",
         "task.attached_container",
         "task.container.api_read_only",
+        "task.container.mounts.notation",
         "task.container.pull_options.registry_auth",
+        "task.engine_networks",
+        "task.external_backend",
         "task.placement.platforms",
         "task.readiness",
     ];

@@ -1,12 +1,14 @@
 //! `shoal task drain` and `shoal task resume`.
 
+use std::collections::BTreeSet;
+
 use shoal_api::access::hostnames;
 use shoal_api::{NodeState, TaskState, UpdateTaskRequest};
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::{Client, needs_upgrade};
 use crate::each::each;
 use crate::propagation::unconfirmed;
-use crate::resolve::resolve;
 use crate::warn;
 
 /// The tasks of either verb.
@@ -19,9 +21,15 @@ pub struct Args {
 
 /// Returns once the nodes route accordingly.
 pub(super) async fn run(client: &Client, args: Args, drained: bool) -> anyhow::Result<()> {
-    let (mut tasks, control) = (client.tasks().await?, client.control().await?);
+    let (mut tasks, control) =
+        (client.tasks_and_forwarders(&[], &[]).await?, client.control().await?);
     // The task history has the same names.
     tasks.retain(|task| task.desired_state() <= TaskState::Complete);
+    // So have a backend's forwarders, all of which the managers refuse with the same advice.
+    let mut seen = BTreeSet::new();
+    tasks.retain(|task| {
+        !task.is_forwarder() || !args.tasks.contains(&task.name()) || seen.insert(task.name())
+    });
     each(&args.tasks, async |word| {
         let request = UpdateTaskRequest { task_id: resolve(word, &tasks)?.id.clone(), drained };
         control.clone().update_task(request).await.map_err(needs_upgrade)?;

@@ -108,7 +108,7 @@ fn draw(frame: &mut Frame<'_>, state: &State, shown: &Shown, scroll: &mut TableS
         (false, _) => draw_table(frame, body, state, shown, scroll),
         (true, false) => frame.render_widget("No name matches the filter: Esc clears it.", body),
         (true, true) => frame.render_widget(
-            format!("No {}. `shoal service create` starts some.", shown.list.word()),
+            format!("No {}. `shoal service create` creates a service.", shown.list.word()),
             body,
         ),
     }
@@ -163,8 +163,12 @@ fn draw_table(
         let widest = cells.map(|cell| Span::from(cell.as_str()).width()).max().unwrap_or(0);
         u16::try_from(widest.min(WIDTH_MAX)).expect("it is small")
     };
-    // The name and the sorted column in any case, then those that fit whole.
-    let is_needed = |at: &usize| *at == 0 || columns[*at].key == Some(state.sort);
+    // The name, the sorted column and a service's note in any case, then those that fit whole.
+    let has_notes = |at: usize| {
+        (shown.list, columns[at].title) == (List::Services, "NOTE")
+            && shown.rows.iter().any(|row| !row.cells[at].is_empty())
+    };
+    let is_needed = |at: &usize| *at == 0 || columns[*at].key == Some(state.sort) || has_notes(*at);
     let (mut visible, others): (Vec<usize>, Vec<usize>) = (0..columns.len()).partition(is_needed);
     let mut used: u16 = visible.iter().map(|at| width(*at) + SPACING).sum();
     visible.extend(others.into_iter().take_while(|at| {

@@ -125,7 +125,9 @@ impl List {
 
     pub fn rows(self, overview: &OverviewResponse) -> Vec<Row> {
         match self {
-            Self::Services => overview.services.iter().map(service).collect(),
+            Self::Services => {
+                overview.services.iter().map(|it| service(it, overview.time_ns)).collect()
+            }
             Self::Tasks => overview.tasks.iter().map(task).collect(),
             Self::Nodes => overview.nodes.iter().map(node).collect(),
         }
@@ -152,7 +154,8 @@ pub fn notice(overview: &OverviewResponse) -> Option<String> {
     let counts = overview.counts?;
     let silent = counts.ready_nodes.checked_sub(counts.reporting_nodes).filter(|it| *it != 0)?;
     Some(format!(
-        "No figures from {silent} of {} ready nodes: wait a few seconds, or upgrade their daemons.",
+        "No metrics from {silent} of {} ready nodes: wait a few seconds, or upgrade their \
+         daemons.",
         counts.ready_nodes
     ))
 }
@@ -162,7 +165,7 @@ fn row(id: &str, cells: impl IntoIterator<Item = String>, is_troubled: bool, jso
     Row { id: id.to_owned(), cells, is_troubled, json }
 }
 
-fn service(service: &ServiceOverview) -> Row {
+fn service(service: &ServiceOverview, now_ns: u64) -> Row {
     let (running, desired) = (service.running_tasks, service.desired_tasks);
     let update = service
         .update
@@ -180,17 +183,23 @@ fn service(service: &ServiceOverview) -> Row {
             canary.map(|it| format!("canary {it}"))
         }
         (Some(state), Some(_)) if state.is_unfinished() => {
-            state.word().map(|word| format!("{word}, not autoscaled meanwhile"))
+            state.word().map(|word| format!("{word}, autoscaling suspended"))
         }
         (update, bounds) => bounds.or_else(|| update?.word().map(str::to_owned)),
     };
+    let note = note.or_else(|| service.backends.map(|it| it.to_string()));
+    let is_crashing = shoal_api::failures::is_crash_looping(service.crash_loop_at_ns, now_ns);
+    let notes =
+        Vec::from_iter(is_crashing.then_some("crash loop").into_iter().chain(note.as_deref()));
     let ingress = known(service.ingress.as_ref().map(|it| it.packets), number);
     let cells = [service.name.clone(), format!("{running}/{desired}")].into_iter();
-    let cells = cells.chain(figures(service.usage)).chain([ingress, note.unwrap_or_default()]);
+    let cells = cells.chain(figures(service.usage)).chain([ingress, notes.join(", ")]);
     row(
         &service.id,
         cells,
-        running < desired && !service.mode().is_job(),
+        is_crashing
+            || running < desired && !service.mode().is_job()
+            || service.backends.is_some_and(|it| it.ready < it.total),
         overview::service(service),
     )
 }

@@ -8,13 +8,14 @@ use super::Nodes;
 use crate::client::Client;
 use crate::listing::{Format, short};
 use crate::output::json_line;
-use crate::say;
+use crate::{doctor, say};
 
 /// Prints the way.
 ///
 /// # Errors
 /// Why the client would not be served, or what the daemon answered.
 pub async fn run(client: &Client, (from, to): (&str, &str), format: &Format) -> anyhow::Result<()> {
+    let target = to;
     let (to, protocol) = match to.rsplit_once('/') {
         Some((to, "udp")) => (to, Protocol::Udp),
         Some((to, "tcp")) => (to, Protocol::Tcp),
@@ -27,9 +28,14 @@ pub async fn run(client: &Client, (from, to): (&str, &str), format: &Format) -> 
     };
     let nodes = Nodes::read(client).await?;
     let way = client.local().await?.explain(request).await?.into_inner();
+    if !way.refusal.is_empty()
+        && let Some(args) = doctor::to_virtual_ip(client, (from, target), format).await
+    {
+        return doctor::run(client, &args).await;
+    }
     // Only managers know.
     let tasks = match way.refusal.is_empty() {
-        true => client.tasks().await.unwrap_or_default(),
+        true => client.tasks_and_forwarders(&[], &[]).await.unwrap_or_default(),
         false => Vec::new(),
     };
     let lacks = lacks(&way, &tasks);
@@ -60,16 +66,16 @@ fn text(way: &ExplainResponse, nodes: &Nodes) -> String {
     let ring = if way.local_ring { "this node's local ring" } else { "its ring" };
     text += &match way.slot {
         Some(slot) => format!("Slot:      {slot} of {ring} (hash {:#010x})\n", way.hash),
-        None => "Slot:      none: the port is this task's own\n".to_owned(),
+        None => "Slot:      none: the port maps directly to this task\n".to_owned(),
     };
     for (index, candidate) in way.candidates.iter().enumerate() {
         let role = if index == 0 { "Task:" } else { "Before:" };
         text += &format!("{role:<10} {}\n", place(candidate, nodes));
     }
     if way.candidates.len() > 1 {
-        text += "A connection that began with an earlier task stays there as long as it lives.\n";
+        text += "An established connection stays on its original task.\n";
         if way.options.contains_key("affinity") {
-            text += "A client that an earlier task keeps by session affinity goes there, too.\n";
+            text += "A client with session affinity also stays on its original task.\n";
         }
     }
     text
@@ -83,7 +89,7 @@ fn lacks<'t>(way: &ExplainResponse, tasks: &'t [Task]) -> Option<&'t str> {
     (!err.is_empty()).then_some(err.as_str())
 }
 
-/// `web.2 (ID) on n2, by eth0 to 10.0.0.2`.
+/// `web.2 (ID) on n2, via eth0 to 10.0.0.2`.
 fn place(candidate: &Candidate, nodes: &Nodes) -> String {
     let task = candidate.task.clone().unwrap_or_default();
     let node = nodes.name(&task.node_id);
@@ -102,11 +108,11 @@ fn place(candidate: &Candidate, nodes: &Nodes) -> String {
             format!(", encrypted by {device} to {}", candidate.address)
         }
         (interface, hop) if !interface.is_empty() && !hop.is_empty() => {
-            format!(", by {interface} to {} (next hop {hop})", candidate.address)
+            format!(", via {interface} to {} (next hop {hop})", candidate.address)
         }
         _ => format!(", at {}, whose next hop is not known yet", candidate.address),
     };
-    text + &format!("; the rest of the way is seen on {node}")
+    text + &format!("; the rest of the path can be traced on {node}")
 }
 
 fn document(way: &ExplainResponse, nodes: &Nodes, lacks: Option<&str>) -> Value {
@@ -180,8 +186,8 @@ mod tests {
         assert_eq!(lines[0], "Service:   web, port 80 of its tasks");
         assert_eq!(lines[1], "Slot:      17 of its ring (hash 0x00000000)");
         assert!(lines[2].ends_with(
-            "by eth0 to 10.0.0.2 (next hop 02:00:00:00:00:02); the rest of \
-                                    the way is seen on n2"
+            "via eth0 to 10.0.0.2 (next hop 02:00:00:00:00:02); the rest of the path can be \
+             traced on n2"
         ));
         assert!(lines[3].starts_with("Before:    web.1") && lines[3].contains("it remembers"));
         assert_eq!(document(&way, &Nodes::default(), None)["Backend"]["Task"], "web.2");

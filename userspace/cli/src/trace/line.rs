@@ -60,9 +60,9 @@ fn details(event: &TraceEvent, nodes: &Nodes) -> Vec<String> {
             details.push(format!("into {}", event.to_interface));
         }
     } else if event.to_node == there {
-        details.push("goes on there".to_owned());
+        details.push("continues there".to_owned());
     } else {
-        details.push(format!("goes on at {}", nodes.name(&event.to_node)));
+        details.push(format!("continues on node {}", nodes.name(&event.to_node)));
     }
     details.extend(event.reasons.iter().skip(1).map(|reason| reason.name.clone()));
     details
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(
             text(&event, &nodes),
             "19:33:20.000001Z ingress_xdp  tcp S 10.0.0.9:4000 → 10.0.0.1:8080  xdp_forwarded: task \
-             web.2 on n2, slot 17, goes on there (XDP sent it on to the node of its backend)"
+             web.2 on n2, slot 17, continues there (XDP sent it on to the node of its backend)"
         );
         let object = json(&event, &nodes);
         assert_eq!((&object["Task"], &object["ToNode"]), (&"web.2".into(), &"n2".into()));

@@ -86,7 +86,10 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     while left > 0 {
         let Some(event) = events.message().await? else { bail!("the daemon ended the trace") };
         if event.lost > 0 {
-            eprintln!("{} packets came too fast and are not shown: use a filter", event.lost);
+            eprintln!(
+                "{} packets were omitted because the rate is too high: use a filter",
+                event.lost
+            );
             continue;
         }
         left -= 1;

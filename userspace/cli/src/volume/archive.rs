@@ -48,7 +48,7 @@ pub struct ImportArgs {
     /// Node to write to, by name or ID [default: the one that has the volume, else this host].
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
-    /// Delete the files that the volume has now.
+    /// Delete the volume's existing files.
     #[arg(long)]
     replace: bool,
     /// On a node with a Docker Engine, import for tasks with a rootfs: image.
@@ -141,7 +141,7 @@ fn read(path: Option<&Path>) -> Result<Pieces> {
             (file.metadata()?.len(), Box::new(file))
         }
         None if io::stdin().is_terminal() => {
-            bail!(Usage("name an archive, or pipe one to standard input".into()))
+            bail!(Usage("specify an archive, or pipe one to standard input".into()))
         }
         None => (0, Box::new(io::stdin())),
     };

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use shoal_api::volume_use::{ClusterView, Usage, VIEW_TIMEOUT};
 use shoal_api::{InfoRequest, LocalState, NodeRole, Service, Volume, VolumeLocation, escape};
+use shoal_docker_model::resolve::resolve;
 use tokio::time::timeout;
 
 use super::locations;
 use crate::client::Client;
 use crate::node_runtime::{NodeRuntime, for_each};
-use crate::resolve::resolve;
 use crate::sentence;
 
 /// Which nodes a command is about.
@@ -61,7 +61,11 @@ impl Scope {
             match listed {
                 Ok(listed) => volumes.extend(listed.into_iter().map(|it| (runtime.clone(), it))),
                 Err(error) => {
-                    eprintln!("WARNING: no volumes of {}: {}", runtime.name, sentence(&error));
+                    eprintln!(
+                        "WARNING: cannot list the volumes of {}: {}",
+                        runtime.name,
+                        sentence(&error)
+                    );
                     silent.push(runtime.name);
                 }
             }

@@ -7,9 +7,9 @@ use shoal_api::{
     AbandonVolume, ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, VolumeLocation,
     VolumeState,
 };
+use shoal_docker_model::resolve::resolve;
 
 use crate::client::{Client, needs_upgrade};
-use crate::resolve::resolve;
 use crate::{say, warn};
 
 /// Flags and arguments of `shoal volume abandon`.
@@ -40,7 +40,7 @@ pub async fn abandon(client: &Client, args: &AbandonArgs) -> Result<()> {
             others if others.is_empty() => {
                 format!("on another node, tasks start with an empty volume {name}")
             }
-            others => format!("tasks go on with the copy of {name} on {others}"),
+            others => format!("tasks continue with the copy of {name} on {others}"),
         }]);
     }
     Ok(())
@@ -103,7 +103,7 @@ pub async fn source<'n>(
         let is_old = |node: &&Node| node.feature_level() < Feature::VOLUME_LOCATIONS.level;
         match nodes.iter().find(is_old) {
             Some(old) => bail!(
-                "the managers know of no volume {name}: upgrade node {} first",
+                "the managers have no record of volume {name}: upgrade node {} first",
                 old.hostname()
             ),
             None => bail!("get {name}: no such volume"),

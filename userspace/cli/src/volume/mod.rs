@@ -7,10 +7,10 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use shoal_api::Volume;
 use shoal_api::volume_use::Usage;
+use shoal_docker_model::filter::{Filter, Filters};
 
 use self::inventory::Scope;
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::{rfc3339, size};
 use crate::inspect::formatted;
 use crate::listing::{Format, Listing, Output};
@@ -62,14 +62,14 @@ pub enum Verb {
         #[arg(required = true, value_name = "VOLUME")]
         volumes: Vec<String>,
     },
-    /// Remove volumes that no task uses and no service names, with their data.
+    /// Remove volumes that no task uses and no service references, with their data.
     #[command(visible_alias = "remove")]
     Rm(rm::Args),
-    /// Remove local volumes that no task uses and no service names.
+    /// Remove local volumes that no task uses and no service references.
     Prune(prune::Args),
     /// Write a volume's files as a tar archive.
     Export(archive::ExportArgs),
-    /// Create or fill a volume from a tar archive.
+    /// Create or populate a volume from a tar archive.
     Import(archive::ImportArgs),
     /// Move a volume and its tasks to another node: stop, copy, verify, start.
     #[command(visible_alias = "mv")]

@@ -12,6 +12,7 @@ use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
     BeginVolumeMove, ExistingCopy, InfoRequest, Node, NodeState, Task, VolumeLocation,
 };
+use shoal_docker_model::resolve::resolve;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -19,7 +20,6 @@ use super::{locations, transfer};
 use crate::client::Client;
 use crate::human::size;
 use crate::node_runtime::NodeRuntime;
-use crate::resolve::resolve;
 use crate::service::{Awaited, Wait, wait_all};
 use crate::{say, sentence};
 
@@ -106,7 +106,10 @@ impl Move<'_> {
         let (from, to) = (&self.from.name, &self.to.name);
         for VolumeLocation { name, .. } in &sources {
             say(&format!("Moved {name} from {from} to {to}\n"));
-            self.progress(&format!("{from} keeps the old copy: `shoal volume rm --force --node {from} {name}` deletes it"));
+            // A host that has joined again has only one copy, and the command would delete it.
+            if from != to {
+                self.progress(&format!("{from} keeps the old copy: `shoal volume rm --force --node {from} {name}` deletes it"));
+            }
         }
         Ok(sources)
     }
@@ -128,7 +131,7 @@ impl Move<'_> {
         for VolumeLocation { name, .. } in sources {
             let exists = on_target.iter().any(|it| it.name == *name);
             if self.args.use_existing {
-                ensure!(exists, "node {to} has no copy of volume {name}: leave out --use-existing");
+                ensure!(exists, "node {to} has no copy of volume {name}: omit --use-existing");
                 continue;
             }
 
@@ -143,8 +146,8 @@ impl Move<'_> {
             })?;
             ensure!(
                 !volume.may_be_shared() && volume.options.is_empty(),
-                "volume {name} has a plugin or driver options, so its files are not Shoal's to \
-                 copy: provide them on {to}, drain {from}, and run `shoal volume abandon {name}`"
+                "volume {name} has a plugin or driver options, so Shoal cannot copy its files: \
+                 provide them on {to}, drain {from}, and run `shoal volume abandon {name}`"
             );
         }
         Ok(())
@@ -210,7 +213,7 @@ impl Move<'_> {
                 Ok(Ok(_)) => expiry = sent + MOVE_LEASE,
                 Ok(Err(_)) if sent + RENEW_INTERVAL < expiry => {}
                 Ok(Err(error)) => return error,
-                Err(_) => return anyhow!("the managers have not renewed the move in time"),
+                Err(_) => return anyhow!("the managers have not renewed the move's lease in time"),
             }
         }
     }

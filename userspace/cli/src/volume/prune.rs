@@ -6,10 +6,10 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 use shoal_api::escape;
+use shoal_docker_model::filter::{Filter, Filters};
 
 use super::inventory::Scope;
 use crate::client::Client;
-use crate::filter::{Filter, Filters};
 use crate::human::size;
 use crate::inspect::formatted;
 use crate::listing::Format;

@@ -18,7 +18,7 @@ pub struct Args {
     /// Remove a volume from every node that has one of this name.
     #[arg(long, conflicts_with = "node")]
     all_nodes: bool,
-    /// Remove a volume that a service or an ended task refers to. A mounted one always stays.
+    /// Remove a volume that a service or a stopped task references. A mounted one is never removed.
     #[arg(short, long)]
     force: bool,
     /// Names.

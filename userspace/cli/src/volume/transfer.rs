@@ -64,7 +64,7 @@ pub async fn download(node: &NodeRuntime<'_>, volume: VolumeRef, force: bool) ->
     let pieces = pieces.map_err(|error| on_node(&name, error))?;
     let checked = stream::try_unfold(Some(pieces), |pieces| async {
         let Some(mut pieces) = pieces else { return Ok(None) };
-        let piece = in_time(pieces.next()).await?.context("the connection broke off")??;
+        let piece = in_time(pieces.next()).await?.context("the connection was lost")??;
         ensure!(piece.error.is_empty(), "{}", escape::terminal(&piece.error));
         let rest = (!piece.last).then_some(pieces);
         Ok(Some((piece, rest)))

@@ -25,10 +25,10 @@ use super::host::{self, HostView, Link};
 use super::replies::Moves;
 use super::socket::{Heard, Sockets};
 use super::{STAGGER, Status, Wanted};
+use crate::bpf_maps::tables::Settings;
 use crate::error::Error;
-use crate::net::Net;
-use crate::ports;
-use crate::tables::Settings;
+use crate::host::net::Net;
+use crate::host::ports;
 
 /// Before what the kernel has refused is tried again, and between two looks at listening ports.
 const RETRY: Duration = Duration::from_secs(1);
@@ -185,7 +185,7 @@ impl Announcer {
             });
             seat.link.clone_from(link);
             if seat.election.set_candidacy(candidacy, now).is_some() {
-                info!(%ip, "this node offers a floating IP to the others");
+                info!(%ip, "handing over a floating IP");
             }
             self.seats.insert(*ip, seat);
         }
@@ -272,7 +272,7 @@ impl Announcer {
         }
         for (ip, action) in actions {
             if let Err(error) = self.act(ip, action).await {
-                debug!(%ip, ?action, %error, "tried again");
+                debug!(%ip, ?action, %error, "retrying");
                 let at = Instant::now() + RETRY;
                 self.retry_at = Some(self.retry_at.map_or(at, |before| before.min(at)));
             }
@@ -288,14 +288,14 @@ impl Announcer {
         let (index, sender) = (seat.link.index, seat.link.sender());
         self.sockets
             .send(&seat.link, ip, action, priority)
-            .map_err(Error::io("send to the link"))?;
+            .map_err(Error::io("send an ARP or NDP packet"))?;
         let received =
             async || Ok::<_, Error>(self.net.by_index(index).await?.map_or(0, |it| it.received.0));
         match action {
             Action::Probe(_) | Action::Heartbeat(_) => Ok(()),
             Action::Release => host::remove_ip(&self.net, (index, ip)).await,
             Action::Take => {
-                info!(%ip, interface = seat.link.name, "this node takes a floating IP");
+                info!(%ip, interface = seat.link.name, "taking over a floating IP");
                 host::add_ip(&self.net, (index, ip)).await?;
                 if seat.announcer.replace(sender.mac).is_some() {
                     seat.received = Some(received().await?);

@@ -22,8 +22,8 @@ use shoal_routing::floating::frames::Sender;
 use shoal_routing::keys::address_bytes;
 
 use crate::error::Error;
-use crate::interfaces::HostNetwork;
-use crate::net::{FLOATING_METRIC, Interface, Net, errno, failed};
+use crate::host::interfaces::HostNetwork;
+use crate::host::net::{FLOATING_METRIC, Interface, Net, errno, failed};
 
 /// Index of the loopback, in every namespace.
 const LOOPBACK: u32 = 1;

@@ -23,7 +23,7 @@ use tokio::task::JoinSet;
 
 use self::announcer::Announcer;
 pub(crate) use self::host::{HostView, remove_all, remove_ceded};
-use crate::tables::Settings;
+use crate::bpf_maps::tables::Settings;
 
 /// Between the first probes for two IPs, which would otherwise be one burst of ARP packets.
 const STAGGER: Duration = Duration::from_millis(350);

@@ -12,7 +12,7 @@ use shoal_datapath::abi::{Address, Flow, FlowKey, NODE_LOCAL};
 use shoal_routing::keys::address_bytes;
 use tracing::{info, warn};
 
-use crate::flow_table::FlowTable;
+use crate::bpf_maps::flow_table::FlowTable;
 
 /// Which flows go where.
 #[derive(Debug, Default)]
@@ -46,9 +46,10 @@ impl Moves {
             .and_then(|mut table| table.move_flows(|key, flow| self.node_of(key, flow)));
         match moved {
             Ok(0) => {}
-            Ok(flows) => info!(flows, "replies from floating IPs leave by another node"),
+            Ok(flows) => info!(flows, "rerouted floating IP replies through another node"),
             Err(error) => {
-                warn!(%error, "replies from floating IPs wait for their clients' packets");
+                warn!(%error, "failed to reroute floating IP replies; each flow recovers on its \
+                               client's next packet");
             }
         }
     }

@@ -98,7 +98,7 @@ impl LinkSocket {
         if ethertype == ETHERTYPE_IPV6 {
             socket.attach_filter(&only_advertisements())?;
         }
-        Ok(Self { socket: crate::sys::watch(socket)?, ethertype })
+        Ok(Self { socket: crate::bpf::sys::watch(socket)?, ethertype })
     }
 
     /// Returns when something may have arrived.
@@ -133,7 +133,7 @@ impl LinkSocket {
 
     /// * `interface` - its index.
     fn send(&self, interface: u32, frame: &Frame) -> io::Result<()> {
-        let to = crate::sys::link_address(interface, frame.ethertype, frame.to)?;
+        let to = crate::bpf::sys::link_address(interface, frame.ethertype, frame.to)?;
         sendto(self.socket.as_raw_fd(), &frame.payload, &to, MsgFlags::empty())?;
         Ok(())
     }

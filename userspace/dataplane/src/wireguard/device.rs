@@ -12,9 +12,9 @@ use tracing::{debug, info};
 
 use super::driver::{Change, Held};
 use super::{attach, link_name};
+use crate::attach::links::Links;
 use crate::error::Error;
-use crate::links::Links;
-use crate::net::{Interface, Net, failed};
+use crate::host::net::{Interface, Net, failed};
 use crate::options::Options;
 
 /// What devices are made with.
@@ -58,16 +58,16 @@ impl Host<'_> {
             // In place: a new `wireguard-go` would find its port still taken by the old one.
             attach(self.links, wanted.generation % 2, &device)?;
             if let Err(error) = net.no_own_address(device.index).await {
-                debug!(%error, interface = name, "it may get a link-local address");
+                debug!(%error, interface = name, "failed to disable IPv6 address generation");
             }
             let identity = Some((rand::random::<[u8; 32]>().into(), wanted.port));
             driver.set(name, Change { identity, ..Change::default() }).await?;
             net.set_alias(device.index, &alias).await.map_err(failed(name, "set its alias"))?;
             held = driver.get(name).await?;
-            info!(interface = name, port = wanted.port, "WireGuard has a new key");
+            info!(interface = name, port = wanted.port, "WireGuard key installed");
         }
         if !device.up {
-            net.set_up(device.index).await.map_err(failed(name, "set it up"))?;
+            net.set_up(device.index).await.map_err(failed(name, "set the link up"))?;
         }
         Ok((device, held.ok_or_else(missing)?))
     }

@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::{kernel, userspace};
 use crate::error::Error;
-use crate::net::{Net, failed};
+use crate::host::net::{Net, failed};
 use crate::options::WireguardDriver;
 
 /// Seconds between two keepalives: NAT forgets a UDP flow after 30, also while no daemon runs.

@@ -21,11 +21,11 @@ use super::device::{Host, alias};
 use super::peers::Peers;
 use super::tap::Tap;
 use super::{Found, Shared, Wanted};
+use crate::attach::links::Links;
+use crate::attach::uplinks::Uplinks;
 use crate::error::Error;
-use crate::links::Links;
-use crate::net::Net;
+use crate::host::net::Net;
 use crate::options::SLOTS;
-use crate::uplinks::Uplinks;
 
 /// Between two comparisons of the devices with the plan, and the same while a peer connects.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -124,8 +124,8 @@ impl Keeper {
         }
         let error = results.into_iter().find_map(Result::err).map(|error| error.to_string());
         match &error {
-            Some(error) if *error != self.error => warn!(%error, "WireGuard does not work"),
-            None if !self.error.is_empty() => info!("WireGuard works again"),
+            Some(error) if *error != self.error => warn!(%error, "WireGuard setup failed"),
+            None if !self.error.is_empty() => info!("WireGuard recovered"),
             _ => {}
         }
         self.error = error.unwrap_or_default();

@@ -29,12 +29,12 @@ use tokio::task::JoinSet;
 
 use self::keeper::Keeper;
 use self::tap::Sender;
+use crate::attach::links::Links;
+use crate::attach::uplinks::Uplinks;
+use crate::bpf_maps::tables::Settings;
 use crate::error::Error;
-use crate::links::Links;
-use crate::net::{Interface, Net};
+use crate::host::net::{Interface, Net};
 use crate::options::{Options, SLOTS};
-use crate::tables::Settings;
-use crate::uplinks::Uplinks;
 
 /// What the last plan says.
 #[derive(Clone, Debug, PartialEq, Eq)]

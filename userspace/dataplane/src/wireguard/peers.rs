@@ -17,6 +17,9 @@ struct Known {
     planned: Peer,
     held: HeldPeer,
     echo: Echo,
+    /// This daemon has added it, and has had no response since. When two initiations cross,
+    /// `wireguard-go` may report a handshake whose keys do not work, and keeps it for 15 s.
+    is_unproven: bool,
 }
 
 impl Peers {
@@ -42,6 +45,7 @@ impl Peers {
             let has_moved =
                 known.as_ref().is_some_and(|it| it.planned.endpoints[0] != peer.endpoints[0]);
             let known = known.filter(|_| held.is_some());
+            let is_unproven = held.is_none() || known.as_ref().is_some_and(|it| it.is_unproven);
             let mut echo = known.map_or_else(|| Echo::new(own < number, now), |known| known.echo);
             let attempt = match held.is_none() || has_moved {
                 true => Some(0),
@@ -49,12 +53,14 @@ impl Peers {
             };
             if let Some(attempt) = attempt {
                 // Only a peer that is added anew starts its handshake at once.
-                change.removed.extend(held.filter(|_| !has_session).map(|_| peer.key));
+                change
+                    .removed
+                    .extend(held.filter(|_| !has_session || is_unproven).map(|_| peer.key));
                 let endpoint = peer.endpoints[attempt as usize % peer.endpoints.len()];
                 change.put.push(NewPeer { key: peer.key, address: address(number), endpoint });
             }
             let held = held.cloned().unwrap_or_default();
-            self.0.insert(number, Known { planned: peer.clone(), held, echo });
+            self.0.insert(number, Known { planned: peer.clone(), held, echo, is_unproven });
         }
         change
     }
@@ -66,7 +72,8 @@ impl Peers {
 
     /// Takes a response, and returns whether it changes the peer's state.
     pub(super) fn heard(&mut self, node: u16, is_long: bool, now: Duration) -> bool {
-        self.0.get_mut(&node).is_some_and(|Known { echo, .. }| {
+        self.0.get_mut(&node).is_some_and(|Known { echo, is_unproven, .. }| {
+            *is_unproven = false;
             let before = echo.state();
             echo.heard(is_long, now);
             echo.state() != before
@@ -134,5 +141,23 @@ mod tests {
         assert_eq!(check("10.0.0.2:1", 0), (vec![], String::new()));
         assert_eq!(check("10.0.0.2:1", 900), (vec![], String::new()));
         assert_eq!(check("10.0.0.3:1", 950), (vec![], "10.0.0.3:1".into()));
+    }
+
+    #[test]
+    fn a_silent_peer_loses_its_session_only_if_that_has_never_worked() {
+        let wanted = wanted(&["10.0.0.2:1"]);
+        let removals = |held_at_first, responds| {
+            let mut peers = Peers::default();
+            change(&mut peers, &wanted, &held(held_at_first, 7), 0);
+            if responds {
+                peers.heard(2, false, Duration::ZERO);
+            }
+            let asked = (0..4).map(|second| peers.due(Duration::from_secs(second)).count());
+            assert_eq!(asked.sum::<usize>(), 4);
+            change(&mut peers, &wanted, &held(KEY, 7), 4_000).0.len()
+        };
+        assert_eq!(removals([9; 32], false), 1);
+        assert_eq!(removals([9; 32], true), 0);
+        assert_eq!(removals(KEY, false), 0, "an earlier daemon has added it");
     }
 }

@@ -16,7 +16,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tracing::debug;
 
-use crate::sys;
+use crate::bpf::sys;
 
 /// Bytes of a message that are read.
 const SNAPSHOT: u16 = 1_280;
@@ -46,7 +46,7 @@ impl Sender {
         let sent = sys::link_address(device, ETHERTYPE_IPV4, [0; 6])
             .and_then(|at| Ok(sendto(self.0.as_raw_fd(), &packet, &at, MsgFlags::empty())?));
         if let Err(error) = sent {
-            debug!(node.number = to, %error, "WireGuard refuses a message");
+            debug!(node.number = to, %error, "failed to send a message through WireGuard");
         }
     }
 }

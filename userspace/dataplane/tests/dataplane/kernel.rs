@@ -349,7 +349,7 @@ fn what_cannot_work_is_said_and_nothing_is_made() {
         assert!(!host.pin_dir().exists());
 
         host.ns.sh("ip link add other type vxlan external dstport 4789 && ip link set other up");
-        let taken = "UDP port 4789 has another VXLAN device already: choose another port or \
+        let taken = "UDP port 4789 is in use by another VXLAN device: choose another port or \
                      remove it";
         assert_eq!(error(host.options.clone()).await, taken);
         assert!(!host.ns.sh("ip -br link").contains("shoal-vx"));

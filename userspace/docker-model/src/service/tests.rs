@@ -188,12 +188,12 @@ fn what_shoal_has_not_is_refused_by_name() {
     check(
         json!({ "Runtime": "plugin" }),
         Error::Unsupported,
-        "Shoal runs containers only, not \"plugin\"",
+        "unsupported runtime \"plugin\": Shoal runs only containers",
     );
     check(
         container("Privileges", json!({ "CredentialSpec": { "File": "a.json" } })),
         Error::Unsupported,
-        "ContainerSpec.Privileges.CredentialSpec is for Windows nodes",
+        "ContainerSpec.Privileges.CredentialSpec is supported only on Windows nodes",
     );
     check(
         container("Mounts", json!([{ "Type": "cluster" }])),

@@ -10,6 +10,9 @@ use shoal_api::{
     Attachment, HealthCheckResult, Mount, MountType, Network, PortConfig, single_ports,
 };
 use shoal_docker_model::HealthConfig;
+use shoal_docker_model::document;
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::time;
 
 use super::images;
 use super::inventory::{self, Container, Depth};
@@ -17,15 +20,13 @@ use super::selection::{self, Selection};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::request::{Query, Word};
-use crate::{response, time};
 
 /// Where clients expect the volumes of the driver `local`, and where tasks can mount them from.
 const VOLUMES: &str = "/var/lib/docker/volumes";
 
 pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &selection::FILTERS)?;
+    let filters = Filters::read(query.get("filters"), &selection::FILTERS)?;
     let (limit, sizes) = (selection::limit(&query)?, query.is_true("size"));
     let depth = if sizes { Depth::Sizes } else { Depth::Details };
     let (mut containers, images) =
@@ -83,9 +84,7 @@ pub fn add_sizes(row: &mut Value, container: &Container, images: &[shoal_api::Im
 
 /// Adds to a list's row what the agent provides with either runtime: networks and health.
 pub fn complete_row(row: &mut Value, container: &Container) {
-    if !container.endpoints.is_empty() {
-        row["NetworkSettings"]["Networks"] = networks(container);
-    }
+    add_networks(row, container);
     let Some(health) = container.health() else { return };
     row["Health"] = json!({ "Status": health, "FailingStreak": container.details.failing_streak });
     if container.is_running() {
@@ -95,11 +94,20 @@ pub fn complete_row(row: &mut Value, container: &Container) {
     }
 }
 
+fn add_networks(shown: &mut Value, container: &Container) {
+    if container.endpoints.is_empty() {
+        return;
+    }
+    let all = &mut shown["NetworkSettings"]["Networks"];
+    let local = std::mem::replace(all, networks(container));
+    for (name, endpoint) in local.as_object().into_iter().flatten().filter(|it| it.0 != "none") {
+        all[name] = endpoint.clone();
+    }
+}
+
 /// The same for an inspection.
 pub fn complete(shown: &mut Value, container: &Container) {
-    if !container.endpoints.is_empty() {
-        shown["NetworkSettings"]["Networks"] = networks(container);
-    }
+    add_networks(shown, container);
     let Some(health) = container.health() else { return };
     let check = |check: &HealthCheckResult| {
         json!({
@@ -134,7 +142,7 @@ pub fn shown(container: &Container) -> Value {
         "Args": args,
         "State": {
             "Status": state(container), "Running": container.is_running(), "Paused": false,
-            "Restarting": false, "OOMKilled": status.err.ends_with("out of memory"), "Dead": false,
+            "Restarting": false, "OOMKilled": status.is_oom_killed(), "Dead": false,
             "Pid": container.pid(), "ExitCode": status.exit_code.unwrap_or_default(),
             "Error": status.err, "StartedAt": time::rfc3339(container.started_at_ns()),
             "FinishedAt": time::rfc3339(finished_ns),
@@ -155,7 +163,7 @@ pub fn shown(container: &Container) -> Value {
         "NetworkSettings": { "Networks": {}, "Ports": ports },
     });
     let networks = container.endpoints.iter().map(|(it, _)| (it.id.clone(), it.clone()));
-    let mut all = response::task(task, &networks.collect());
+    let mut all = document::task(task, &networks.collect());
     if let (Value::Object(all), Value::Object(own)) = (&mut all, own) {
         all.extend(own);
     }

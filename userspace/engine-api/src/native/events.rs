@@ -9,10 +9,10 @@ use std::time::Duration;
 use futures::Stream;
 use shoal_api::events::Message;
 use shoal_api::{Task, TaskDetails, TaskState};
+use shoal_docker_model::time;
 
 use super::inventory::{Container, Depth, containers};
 use crate::daemon::Daemon;
-use crate::time;
 
 /// The kind of these events.
 pub const CONTAINER: &str = "container";

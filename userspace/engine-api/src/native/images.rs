@@ -14,16 +14,16 @@ use shoal_api::{
     PullImageRequest, PullProgress, Reference, RemoveImageRequest, RemoveImageResponse,
 };
 use shoal_docker_model::Texts;
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::time;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::request::{Login, Query, Word};
 use crate::stall::IsStream;
-use crate::time;
 
 /// Bytes of an archive that go on together.
 const PIECE: usize = 1 << 20;
@@ -87,7 +87,7 @@ pub fn row(image: &Image) -> Value {
 }
 
 pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &["dangling", "label", "reference"])?;
+    let filters = Filters::read(query.get("filters"), &["dangling", "label", "reference"])?;
     let (dangling, listed) = (filters.boolean("dangling")?, all(&daemon).await?);
     let is_wanted = |image: &&Image| {
         let is_it = |wanted: &str| {
@@ -97,7 +97,7 @@ pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response
                 name == wanted || name.rsplit_once(':').is_some_and(|it| it.0 == wanted)
             })
         };
-        filters.fits("reference", is_it)
+        filters.any("reference", is_it)
             && dangling.is_none_or(|dangling| dangling == image.names.is_empty())
             && filters.labels("label", &labels(image))
     };
@@ -119,8 +119,8 @@ pub async fn inspect(State(daemon): State<Daemon>, Word(path): Word) -> Result<R
 }
 
 /// What else clients ask of an image.
-const MISSING: &str = "no Docker Engine answers on this host: without one, images can be listed, \
-                       inspected, pulled, loaded, removed and pruned";
+const MISSING: &str = "no Docker Engine responds on this host: without one, images can be \
+     listed, inspected, pulled, loaded, removed and pruned";
 
 pub async fn remove(
     State(daemon): State<Daemon>,
@@ -182,7 +182,8 @@ pub async fn load(State(daemon): State<Daemon>, request: Request) -> Result<Resp
     let reading = async move {
         while let Some(frame) = body.frame().await {
             // The call ends with this one's failure, so that a part is never taken for the whole.
-            let frame = frame.map_err(|error| Error::bad(format!("broken body: {error}")))?;
+            let frame = frame
+                .map_err(|error| Error::bad(format!("cannot read the request body: {error}")))?;
             let Ok(data) = frame.into_data() else { continue };
             for data in data.chunks(PIECE) {
                 // The daemon says why it wants no more.

@@ -9,11 +9,11 @@ use shoal_api::{
     TaskDetails, TaskState, TaskStatus, template,
 };
 use shoal_docker_model::Texts;
+use shoal_docker_model::document;
 
 use super::images;
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::find::place;
 
 /// The tasks of a crowded node are more than tonic's 4 MiB.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
@@ -66,17 +66,12 @@ impl Container {
 
     /// `web.1.ID`, or the name of an attached container.
     pub fn name(&self) -> String {
-        match self.task.attached_container() {
-            Some(_) => self.task.name(),
-            None => template::task_name(&self.task),
-        }
+        document::container_name(&self.task)
     }
 
     /// The id under which its runtime has it: the task's, or that of an engine's container.
     pub fn runtime_id(&self) -> &str {
-        let reported = self.task.status.as_ref().map(|status| status.container_id.as_str());
-        let known = self.task.attached_container().or(reported).filter(|id| !id.is_empty());
-        known.unwrap_or(&self.task.id)
+        document::container_id(&self.task)
     }
 
     /// Its own, and those by which Docker's engines mark the containers of services.
@@ -174,9 +169,11 @@ pub fn position(word: &str, containers: &[Container]) -> Result<usize, Error> {
         return Ok(at);
     }
     let tasks: Vec<Task> = containers.iter().map(|container| container.task.clone()).collect();
-    place(bare, &tasks).map_err(|error| match error.status.as_u16() {
-        404 => Error::not_found(format!("No such container: {word}")),
-        _ => error,
+    shoal_docker_model::resolve::position(bare, &tasks).map_err(Error::from).map_err(|error| {
+        match error.status.as_u16() {
+            404 => Error::not_found(format!("No such container: {word}")),
+            _ => error,
+        }
     })
 }
 

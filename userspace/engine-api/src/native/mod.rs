@@ -3,6 +3,8 @@
 //!
 //! Services make tasks, so nothing here makes or removes one.
 
+pub mod archive;
+mod auth;
 pub mod containers;
 pub mod events;
 pub mod exec;
@@ -37,6 +39,7 @@ pub fn routes() -> Router<Daemon> {
         .route("/containers/{id}/restart", post(signals::restart))
         .route("/containers/{id}/kill", post(signals::kill))
         .route("/containers/{id}/stats", get(stats::stats))
+        .route("/auth", post(auth::check))
         .route("/images/json", get(images::list))
         .route("/images/create", post(images::pull))
         .route("/images/load", post(images::load))

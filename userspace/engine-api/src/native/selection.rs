@@ -7,11 +7,11 @@ use std::ops::{Range, RangeInclusive};
 use regex_lite::Regex;
 use serde_json::Value;
 use shoal_api::Image;
+use shoal_docker_model::filter::Filters;
 
 use super::images;
 use super::inventory::{Container, position};
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::request::Query;
 
 /// All that Docker has. `isolation` has no effect on Linux.
@@ -61,7 +61,7 @@ impl<'a> AgentSelection<'a> {
         };
         self.is_task.is_none_or(|wanted| wanted == is_task)
             && self.filters.is("health", health(row))
-            && self.filters.fits("network", is_on)
+            && self.filters.any("network", is_on)
     }
 }
 
@@ -90,15 +90,16 @@ impl<'a> Selection<'a> {
         images: &'a [Image],
     ) -> Result<Self, Error> {
         filters.parsed("status", |word| STATES.contains(&word).then_some(()))?;
-        let at = |name| filters.get(name).last().map(|word| position(word, containers)).transpose();
+        let at =
+            |name| filters.values(name).last().map(|word| position(word, containers)).transpose();
         let is_meant =
-            |image: &&Image| filters.get("ancestor").any(|it| images::is_meant(image, it));
+            |image: &&Image| filters.values("ancestor").any(|it| images::is_meant(image, it));
         Ok(Self {
             filters,
             of_agent: AgentSelection::new(filters)?,
             span: at("before")?.map_or(0, |at| at + 1)..at("since")?.unwrap_or(usize::MAX),
             // As in Docker, what is no regular expression matches nothing.
-            names: filters.get("name").filter_map(|name| Regex::new(name).ok()).collect(),
+            names: filters.values("name").filter_map(|name| Regex::new(name).ok()).collect(),
             exit_codes: filters.parsed("exited", |code| code.parse().ok())?,
             image_ids: images.iter().filter(is_meant).map(|image| image.id.as_str()).collect(),
             published: filters.parsed("publish", Ports::parse)?,
@@ -124,8 +125,8 @@ impl<'a> Selection<'a> {
             && filters.labels("label", &container.labels())
             && filters.is("status", text(&row["State"]))
             && (self.exit_codes.is_empty() || self.exit_codes.iter().copied().any(has_exited))
-            && filters.fits("ancestor", is_of)
-            && filters.fits("volume", has_mount)
+            && filters.any("ancestor", is_of)
+            && filters.any("volume", has_mount)
             && self.has_ports(row)
     }
 

@@ -79,7 +79,7 @@ fn was_running<T>(answer: Result<T, Status>) -> Result<bool, Error> {
 
 fn runs_once(container: &Container) -> Error {
     Error::conflict(format!(
-        "task {} has ended, and a task runs only once: use \"docker service update --force {}\" \
+        "task {} has exited, and a task runs only once: use \"docker service update --force {}\" \
          for new ones",
         container.name(),
         container.task.service_name

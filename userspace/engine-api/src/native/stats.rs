@@ -10,6 +10,7 @@ use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use serde_json::{Map, Value, json};
+use shoal_docker_model::time;
 
 use super::inventory::{Container, Depth, one};
 use crate::body::ok;
@@ -17,7 +18,6 @@ use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::request::{Query, Word};
 use crate::stall::IsStream;
-use crate::time;
 
 /// Between two readings, whose difference is what a client shows.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -34,7 +34,7 @@ fn namespace(pid: &str) -> Option<PathBuf> {
 async fn ps(args: &str) -> Result<String, Error> {
     // Another column could be given the title by which the host's processes are left out.
     if args.contains('=') {
-        return Err(Error::bad("ps_args cannot rename columns: leave \"=\" out"));
+        return Err(Error::bad("ps_args cannot rename columns: omit \"=\""));
     }
     let mut command = Command::new("ps");
     command.args(if args.is_empty() { "-ef" } else { args }.split_whitespace());

@@ -4,6 +4,8 @@ use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
 use shoal_api::{Image, PruneImagesRequest, PruneImagesResponse, RemoveImageRequest};
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::time;
 use tracing::debug;
 
 use super::inventory::{self, Depth};
@@ -11,9 +13,7 @@ use super::{containers, images};
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::request::Query;
-use crate::time;
 use crate::version::Version;
 
 /// First version whose clients want sums, and not only lists.
@@ -79,7 +79,7 @@ pub async fn disk_usage(
 /// An ended task has given up its files by itself. Its output stays for as long as the managers
 /// keep it in its slot's history, so nothing is left to prune.
 pub async fn prune_containers(query: Query) -> Result<Response, Error> {
-    Filters::read(&query, &["label", "label!", "until"])?;
+    Filters::read(query.get("filters"), &["label", "label!", "until"])?;
     Ok(ok(&json!({ "ContainersDeleted": null, "SpaceReclaimed": 0 })))
 }
 
@@ -89,8 +89,8 @@ pub async fn prune_builds() -> Response {
 }
 
 pub async fn prune_images(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &["dangling", "label", "label!", "until"])?;
-    let until = filters.get("until").next().map(time::past).transpose()?;
+    let filters = Filters::read(query.get("filters"), &["dangling", "label", "label!", "until"])?;
+    let until = filters.values("until").next().map(|it| time::past(it, time::now())).transpose()?;
     let request = PruneImagesRequest {
         all: filters.boolean("dangling")? == Some(false),
         // 0 would mean all.
@@ -126,7 +126,7 @@ async fn prune_labelled(
                 pruned.removed.push(removed.into_inner());
                 pruned.freed_bytes += image.bytes;
             }
-            Err(status) => debug!(image = image.id, %status, "it is not pruned"),
+            Err(status) => debug!(image = image.id, %status, "failed to prune"),
         }
     }
     Ok(pruned)

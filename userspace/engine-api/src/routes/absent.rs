@@ -11,7 +11,7 @@ use crate::{native, volumes};
 
 /// First parts of paths that belong to an engine and not to a cluster, with what they are about.
 const ENGINE: [(&str, &str); 15] = [
-    ("containers", "containers to make, change or remove"),
+    ("containers", "containers to create, update or remove"),
     ("exec", "containers"),
     ("commit", "containers"),
     ("images", "images to build, tag or push"),
@@ -22,8 +22,8 @@ const ENGINE: [(&str, &str); 15] = [
     ("auth", "checks of registry logins"),
     ("volumes", "cluster volumes"),
     ("plugins", "plugins"),
-    ("system", "figures of disk usage"),
-    ("debug", "figures of the engine"),
+    ("system", "disk usage statistics"),
+    ("debug", "engine statistics"),
     ("checkpoints", "checkpoints"),
     ("networks", "containers to connect"),
 ];
@@ -48,7 +48,8 @@ pub async fn absent(State(daemon): State<Daemon>, request: Request) -> Response 
         None => None,
     };
     let missing = Error::missing(format!(
-        "no Docker Engine answers on this host: without one there are no {what} ({method} {path})"
+        "no Docker Engine responds on this host: without one there are no {what} ({method} \
+         {path})"
     ));
     if let Some(line) = line {
         return line.pass(request).await.unwrap_or_else(|| missing.into_response());

@@ -1,9 +1,10 @@
 //! Containers that are to be on networks of the cluster: the host's engine makes them, and the
 //! daemon gives them the networks.
 //!
-//! The engine has no such networks, so it is told of none. The container begins with a program that
-//! waits until the daemon has attached it; all else is as its user wants it.
+//! The engine has no such networks, so it is told only of its own. The container begins with a
+//! program that waits until the daemon has attached it; all else is as its user wants it.
 
+mod local_networks;
 mod reads;
 
 use std::time::Duration;
@@ -47,8 +48,6 @@ const OWN: [&str; 5] = ["", "default", "bridge", "host", "none"];
 const NEWS: Duration = Duration::from_secs(1);
 /// Label of a container on networks of the cluster, as the daemon gives it.
 const ATTACHED: &str = "shoal.attached";
-/// Where a container on networks of the cluster asks for names.
-const NAME_SERVER: &str = "127.0.0.11";
 
 async fn create(
     State(daemon): State<Daemon>,
@@ -62,15 +61,14 @@ async fn create(
     let bytes = whole(&parts.headers, body).await?;
     // What cannot be read is the engine's to refuse.
     let asked: Option<Map<String, Value>> = serde_json::from_slice(&bytes).ok();
-    let changed = match asked {
-        Some(mut asked) => {
-            attach(&daemon, &engine, version, &mut asked).await?.then(|| json!(asked).to_string())
-        }
-        None => None,
-    };
-    let bytes = changed.map_or(bytes, Into::into);
+    let mut asked = asked.unwrap_or_default();
+    let is_attached = attach(&daemon, &engine, version, &mut asked).await?;
+    let later = local_networks::defer(&engine, version, &mut asked).await;
+    let bytes =
+        if is_attached || !later.is_empty() { json!(asked).to_string().into() } else { bytes };
     parts.headers.insert(CONTENT_LENGTH, bytes.len().into());
-    Ok(absent(State(daemon), Request::from_parts(parts, Body::from(bytes))).await)
+    let created = absent(State(daemon), Request::from_parts(parts, Body::from(bytes))).await;
+    local_networks::connect(&engine, version, created, later).await
 }
 
 /// Changes what the engine is asked for, if a network of the cluster is in it.
@@ -95,14 +93,16 @@ async fn attach(
     };
     let host = asked.get("HostConfig").cloned().unwrap_or_default();
     let request = PrepareContainerRequest {
+        local_networks: local_networks::among(engine, version, &networks, &host).await,
         networks,
         hostname: asked.get("Hostname").and_then(Value::as_str).unwrap_or_default().to_owned(),
         dns: Some(DnsConfig { nameservers: texts(&host["Dns"]), ..DnsConfig::default() }),
     };
     let Some(prepared) = prepare(daemon, request).await? else { return Ok(false) };
-    // Only now is it known that the networks are not the engine's, which can do both.
-    refuse_ports(&host)?;
-    endpoints(asked).try_for_each(|(network, endpoint)| refuse_address(network, endpoint))?;
+    local_networks::check_ports(engine, version, &prepared.local_networks, &host).await?;
+    endpoints(asked)
+        .filter(|(name, _)| !prepared.local_networks.contains(name))
+        .try_for_each(|(network, endpoint)| refuse_address(network, endpoint))?;
     begin_with(asked, &image, prepared)?;
     Ok(true)
 }
@@ -113,7 +113,9 @@ async fn prepare(
     request: PrepareContainerRequest,
 ) -> Result<Option<PrepareContainerResponse>, Error> {
     let deadline = Instant::now() + NEWS;
-    let first = request.networks.first().map_or("", |network| &network.target);
+    let first =
+        request.networks.iter().min_by_key(|it| request.local_networks.contains_key(&it.target));
+    let first = first.map_or("", |network| &network.target);
     loop {
         match daemon.local().prepare_container(request.clone()).await {
             Ok(prepared) => return Ok(Some(prepared.into_inner())),
@@ -141,6 +143,7 @@ fn networks(asked: &Map<String, Value>) -> Vec<NetworkAttachmentConfig> {
     let mode = asked.get("HostConfig").and_then(|host| host["NetworkMode"].as_str());
     let mut networks: Vec<NetworkAttachmentConfig> =
         endpoints(asked).map(|(name, endpoint)| attachment(name, endpoint)).collect();
+    let mode = mode.filter(|mode| !matches!(*mode, "" | "default"));
     if let Some(mode) = mode.filter(|mode| networks.iter().all(|it| it.target != *mode)) {
         networks.insert(0, attachment(mode, &Value::Null));
     }
@@ -162,19 +165,8 @@ fn attachment(network: &str, endpoint: &Value) -> NetworkAttachmentConfig {
 fn refuse_address(network: &str, endpoint: &Value) -> Result<(), Error> {
     let address = &endpoint["IPAMConfig"];
     if address["IPv4Address"].is_set() || address["IPv6Address"].is_set() {
-        let why = "the cluster gives its addresses itself: leave --ip out";
+        let why = "the cluster assigns addresses: omit --ip";
         return Err(Error::missing(format!("network {network}: {why}")));
-    }
-    Ok(())
-}
-
-fn refuse_ports(host: &Value) -> Result<(), Error> {
-    let bound = host["PortBindings"].as_object().is_some_and(|ports| !ports.is_empty());
-    if bound || host["PublishAllPorts"] == true {
-        return Err(Error::missing(
-            "ports of a container on a network of the cluster cannot be published: run it as a \
-             service, or publish a service that passes requests on to it",
-        ));
     }
     Ok(())
 }
@@ -206,12 +198,17 @@ fn begin_with(
     }
     asked.insert("Entrypoint".into(), json!([prepared.program]));
     asked.insert("Cmd".into(), command.into());
-    asked.remove("NetworkingConfig");
+    let local = &prepared.local_networks;
+    part(part(asked, "NetworkingConfig"), "EndpointsConfig").retain(|name, _| local.contains(name));
     let (key, value) = prepared.label.split_once('=').unwrap_or_default();
     part(asked, "Labels").insert(key.into(), json!(value));
     let host = part(asked, "HostConfig");
-    host.insert("NetworkMode".into(), json!("none"));
-    host.insert("Dns".into(), json!([NAME_SERVER]));
+    let mode = local
+        .iter()
+        .find(|it| host.get("NetworkMode") == Some(&json!(it)))
+        .or_else(|| local.first());
+    host.insert("NetworkMode".into(), json!(mode.map_or("none", String::as_str)));
+    host.insert("Dns".into(), json!([prepared.name_server]));
     let sysctls = part(host, "Sysctls");
     for (name, value) in prepared.sysctls {
         sysctls.entry(name).or_insert_with(|| json!(value));
@@ -281,7 +278,7 @@ async fn change(
             let message = match disconnect {
                 true => format!("container {name} is not connected to network {network}"),
                 false => format!(
-                    "container {name} is on networks of this host's engine: create it anew with \
+                    "container {name} is on networks of this host's engine: recreate it with \
                      --network {network}"
                 ),
             };
@@ -289,12 +286,29 @@ async fn change(
         }
         return Ok(absent(State(daemon), Request::from_parts(parts, Body::from(bytes))).await);
     };
-    refuse_address(&network, &asked["EndpointConfig"])?;
+    let first = &container["HostConfig"]["NetworkMode"];
+    let may_be_local =
+        first != "none" && local_networks::kind(&engine, version, &network).await.is_some();
+    if !may_be_local {
+        refuse_address(&network, &asked["EndpointConfig"])?;
+    } else if disconnect && *first == network {
+        // Its default route would go, and the overlay would not replace it.
+        return Err(Error::conflict(format!(
+            "recreate container {name} to remove network {network}"
+        )));
+    }
     let network = attachment(&network, &asked["EndpointConfig"]);
-    let key = key.to_owned();
-    let request = ConnectContainerRequest { key, network: Some(network), disconnect };
-    daemon.local().connect_container(request).await?;
-    Ok(StatusCode::OK.into_response())
+    let request =
+        ConnectContainerRequest { key: key.to_owned(), network: Some(network), disconnect };
+    // The cluster's network wins a shared name.
+    let not_the_clusters = if disconnect { Code::AlreadyExists } else { Code::InvalidArgument };
+    match daemon.local().connect_container(request).await {
+        Ok(_) => Ok(StatusCode::OK.into_response()),
+        Err(status) if may_be_local && status.code() == not_the_clusters => {
+            Ok(absent(State(daemon), Request::from_parts(parts, Body::from(bytes))).await)
+        }
+        Err(status) => Err(status.into()),
+    }
 }
 
 #[cfg(test)]

@@ -16,15 +16,15 @@ use futures::channel::oneshot;
 use futures::{Stream, StreamExt as _};
 use shoal_api::events::Message;
 use shoal_api::{Kind, WatchRequest, WatchResponse};
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::time;
 use tonic::{Code, Status, Streaming};
 
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::native::events::{self as native, CONTAINER};
 use crate::request::Query;
 use crate::stall::IsStream;
-use crate::time;
 use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {
@@ -59,7 +59,7 @@ async fn events(
     query: Query,
     request: Request,
 ) -> Result<Response, Error> {
-    let filters = Arc::new(Filters::read(&query, &[])?);
+    let filters = Arc::new(Filters::read(query.get("filters"), &[])?);
     let since = time::parse(query.get("since"))?;
     let until = time::parse(query.get("until"))?;
     let path = request.uri().to_string();
@@ -215,5 +215,5 @@ fn is_wanted(message: &Message, filters: &Filters) -> bool {
         && filters.labels("label", &message.labels)
         && NAMES
             .iter()
-            .all(|kind| !filters.has(kind) || *kind == message.kind && filters.fits(kind, is_it))
+            .all(|kind| !filters.has(kind) || *kind == message.kind && filters.any(kind, is_it))
 }

@@ -43,7 +43,7 @@ fn made() -> Router<Daemon> {
 }
 
 /// The running task of this node that a word means.
-async fn find(daemon: &Daemon, word: &str) -> Result<FindTaskResponse, Error> {
+pub(super) async fn find(daemon: &Daemon, word: &str) -> Result<FindTaskResponse, Error> {
     let found = daemon.local().find_task(FindTaskRequest { task: word.to_owned() }).await?;
     Ok(found.into_inner())
 }
@@ -119,7 +119,7 @@ async fn create_here(daemon: &Daemon, create: &CreateRequest) -> Result<Response
     }
     let engine = Engine::new(task.engine_socket.into());
     let made = engine.pass(create.of(&task.container_id)?).await;
-    let made = made.ok_or_else(|| Error::missing("the task's Docker Engine does not answer"))?;
+    let made = made.ok_or_else(|| Error::missing("the task's Docker Engine does not respond"))?;
     remember(daemon, made).await
 }
 

@@ -18,13 +18,13 @@ use shoal_api::{
     UpdateSecretRequest,
 };
 use shoal_docker_model::FileSpec;
+use shoal_docker_model::document;
+use shoal_docker_model::filter::Filters;
 
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::request::{Query, Word};
-use crate::response;
 
 pub fn routes() -> Router<Daemon> {
     ["/secrets", "/configs"].into_iter().fold(Router::new(), |router, path| {
@@ -91,8 +91,8 @@ impl File {
             && filters.labels("label", &self.spec.labels)
     }
 
-    fn show(&self) -> response::File {
-        response::File::of(&self.id, self.meta.as_ref(), &self.spec)
+    fn show(&self) -> document::File {
+        document::File::of(&self.id, self.meta.as_ref(), &self.spec)
     }
 }
 
@@ -102,7 +102,7 @@ const FILTERS: [&str; 4] = ["id", "name", "names", "label"];
 const READS_AT_ONCE: usize = 8;
 
 async fn list(State(daemon): State<Daemon>, Of(kind): Of, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &FILTERS)?;
+    let filters = Filters::read(query.get("filters"), &FILTERS)?;
     let mut control = daemon.control();
     let mut files: Vec<File> = match kind {
         FileKind::Secret => {

@@ -33,7 +33,7 @@ pub async fn load(State(daemon): State<Daemon>, request: Request) -> Result<Resp
     let runtime = daemon.info().await?.runtime;
     match &daemon.engine {
         Some(engine) if runtime.starts_with("docker") => {
-            let missing = || Error::missing(format!("{runtime} does not answer on this node"));
+            let missing = || Error::missing(format!("{runtime} does not respond on this node"));
             engine.pass(request).await.ok_or_else(missing)
         }
         _ => native::images::load(State(daemon), request).await,

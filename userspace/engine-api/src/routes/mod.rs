@@ -1,6 +1,7 @@
 //! The endpoints, a file for each kind of object.
 
 mod absent;
+mod archive;
 mod containers;
 mod events;
 mod execs;
@@ -30,6 +31,7 @@ pub fn all(daemon: Daemon) -> Router {
         .merge(files::routes())
         .merge(networks::routes())
         .merge(containers::routes())
+        .merge(archive::routes())
         .merge(execs::routes())
         .merge(images::routes())
         .merge(events::routes())

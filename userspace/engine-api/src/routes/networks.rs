@@ -9,12 +9,16 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use shoal_api::validate::network_warnings;
 use shoal_api::{
-    BRIDGE, CreateNetworkRequest, Everybody, Network, Predefined, RemoveNetworkRequest,
+    BRIDGE, CreateNetworkRequest, ErrorReason, Everybody, Network, Predefined, RemoveNetworkRequest,
 };
 use shoal_docker_model::NetworkRequest;
+use shoal_docker_model::document;
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::resolve::resolve;
+use shoal_docker_model::time;
 use tokio::time::{Instant, timeout};
 use tracing::debug;
 
@@ -22,12 +26,9 @@ use crate::body::{Json, json, ok};
 use crate::daemon::{Daemon, is_manager};
 use crate::engine::object;
 use crate::error::Error;
-use crate::filters::Filters;
-use crate::find::find;
-use crate::native::inventory::{self, Container, Depth};
+use crate::native::inventory::{self, Depth};
 use crate::request::{Query, Word};
 use crate::version::Version;
-use crate::{response, time};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -37,6 +38,8 @@ pub fn routes() -> Router<Daemon> {
         .route("/networks/{id}", get(inspect).delete(remove))
 }
 
+/// First version whose clients know networks without IPv4.
+const IPV4: Version = Version(48);
 /// What a list of networks is filtered by.
 const FILTERS: [&str; 7] = ["driver", "id", "label", "name", "scope", "type", "dangling"];
 
@@ -59,8 +62,8 @@ fn is_wanted(network: &Network, filters: &Filters) -> bool {
     filters.is("driver", network.driver())
         && filters.is("scope", network.scope())
         && filters.is("type", kind)
-        && filters.fits("id", |wanted| has(&network.id, wanted))
-        && filters.fits("name", |wanted| has(network.name(), wanted))
+        && filters.any("id", |wanted| has(&network.id, wanted))
+        && filters.any("name", |wanted| has(network.name(), wanted))
         && filters.labels("label", labels)
 }
 
@@ -77,7 +80,7 @@ async fn list(
     query: Query,
     request: Request,
 ) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &FILTERS)?;
+    let filters = Filters::read(query.get("filters"), &FILTERS)?;
     filters.check("type", &["builtin", "custom"])?;
     let path = request.uri().to_string();
     let others = match &daemon.engine {
@@ -93,14 +96,14 @@ async fn list(
         let services = if is_all { Some(daemon.services().await?.services) } else { None };
         networks.retain(|network| {
             let is_dangling = services.as_ref().is_some_and(|it| network.is_dangling(it));
-            filters.fits("dangling", |word| matches!(word, "true" | "1") == is_dangling)
+            filters.any("dangling", |word| matches!(word, "true" | "1") == is_dangling)
         });
     }
     // An engine has its own of the same names.
     let is_shown = |network: &&Network| others.is_none() || network.predefined().is_none();
     let wanted = networks.iter().filter(|network| is_wanted(network, &filters)).filter(is_shown);
     let mut listed: Vec<Value> =
-        wanted.map(|network| json!(response::Network::of(network, version))).collect();
+        wanted.map(|network| json!(document::Network::of(network, version >= IPV4))).collect();
     if let Some(Value::Array(others)) = others {
         listed.extend(others);
     }
@@ -149,7 +152,7 @@ async fn find_known(daemon: &Daemon, word: &str) -> Result<Network, Error> {
         Err(refusal) if refusal.status == StatusCode::SERVICE_UNAVAILABLE => refusal,
         found => return found,
     };
-    match find(word, own(daemon).await?) {
+    match resolve(word, &own(daemon).await?).cloned().map_err(Error::from) {
         // It has no leader, and the network may well exist.
         Err(_) if is_manager(&daemon.info().await?) => Err(refusal),
         found => found,
@@ -204,11 +207,9 @@ async fn inspect(
         Ok(network) => network,
         Err(response) => return Ok(response),
     };
-    let mut shown = json!(response::Network::of(&network, version));
-    let members = members(&network, &inventory::containers(&daemon, Depth::Details).await?);
-    if !members.is_empty() {
-        shown["Containers"] = members.into();
-    }
+    let mut shown = json!(document::Network::of(&network, version >= IPV4));
+    let own = inventory::containers(&daemon, Depth::Details).await?;
+    shown["Containers"] = document::containers(&network, own.iter().map(|it| &it.task));
     if query.is_true("verbose") && is_manager(&daemon.info().await?) {
         let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
         let (services, nodes) = (daemon.services().await?.services, daemon.nodes().await?.nodes);
@@ -219,30 +220,14 @@ async fn inspect(
     Ok(ok(&shown))
 }
 
-/// This node's containers on a network, by id.
-fn members(network: &Network, containers: &[Container]) -> Map<String, Value> {
-    let member = |container: &Container| {
-        let (_, endpoint) = container.endpoints.iter().find(|(it, _)| it.id == network.id)?;
-        let shown = json!({
-            "Name": container.name(),
-            "EndpointID": endpoint.backend.to_string(),
-            "MacAddress": endpoint.mac,
-            "IPv4Address": endpoint.address,
-            "IPv6Address": endpoint.address6,
-        });
-        Some((container.runtime_id().to_owned(), shown))
-    };
-    containers.iter().filter_map(member).collect()
-}
-
 /// Removes the networks that nothing is on: the cluster's, and those of the host's engine.
 async fn prune(
     State(daemon): State<Daemon>,
     query: Query,
     request: Request,
 ) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &["label", "label!", "until"])?;
-    let until = filters.get("until").next().map(time::past).transpose()?;
+    let filters = Filters::read(query.get("filters"), &["label", "label!", "until"])?;
+    let until = filters.values("until").next().map(|it| time::past(it, time::now())).transpose()?;
     let others = match &daemon.engine {
         Some(engine) => engine.pass(request).await,
         None => None,
@@ -263,7 +248,7 @@ async fn prune(
         match daemon.control().remove_network(request).await {
             Ok(_) => names.push(json!(network.name())),
             // In use, most likely. What is gone by now is to be told in any case.
-            Err(status) => debug!(network = network.name(), %status, "it is not pruned"),
+            Err(status) => debug!(network = network.name(), %status, "failed to prune"),
         }
     }
     let removed = removed.get_or_insert_with(|| json!({}));
@@ -314,7 +299,7 @@ async fn remove(
 
 /// Whether only tasks of services that are gone are on the network.
 fn is_ending(status: &tonic::Status) -> bool {
-    status.message().contains(" is in use by task ")
+    ErrorReason::of(status) == ErrorReason::NetworkHasTasks
 }
 
 #[cfg(test)]
@@ -333,7 +318,7 @@ mod tests {
             let query: String = form_urlencoded::Serializer::new(String::new())
                 .append_pair("filters", filters)
                 .finish();
-            let filters = Filters::read(&Query::from(query.as_str()), &[]).unwrap();
+            let filters = Filters::read(Query::from(query.as_str()).get("filters"), &[]).unwrap();
             assert_eq!(is_prunable(&network, &filters, until), expected, "{filters:?}");
         };
         check("{}", None, true);

@@ -7,14 +7,14 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use shoal_api::{Node, RemoveNodeRequest, UpdateNodeRequest};
 use shoal_docker_model::NodeSpec;
+use shoal_docker_model::document::{self, Managers, Roots};
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::resolve::resolve;
 
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
-use crate::find::find;
 use crate::request::{Query, Word};
-use crate::response::{self, Managers, Roots};
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -26,34 +26,22 @@ pub fn routes() -> Router<Daemon> {
 /// What a list of nodes is filtered by. Every node that the managers know was let in.
 const FILTERS: [&str; 6] = ["id", "name", "label", "node.label", "membership", "role"];
 
-fn is_wanted(node: &Node, filters: &Filters) -> bool {
-    let spec = node.spec.clone().unwrap_or_default();
-    let description = node.description.clone().unwrap_or_default();
-    filters.begins("id", &node.id)
-        && filters.begins("name", node.hostname())
-        // Docker's `label` is the engine's, `node.label` the one that a manager gave.
-        && filters.labels("label", &description.labels)
-        && filters.labels("node.label", &spec.labels)
-        && filters.is("membership", "accepted")
-        && filters.is("role", spec.role().word())
-}
-
 async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &FILTERS)?;
+    let filters = Filters::read(query.get("filters"), &FILTERS)?;
     filters.check("role", &["manager", "worker"])?;
     filters.check("membership", &["accepted", "pending"])?;
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
     let (managers, roots) = (Managers::of(&listed), Roots::of(&cluster));
-    let nodes = listed.nodes.iter().filter(|node| is_wanted(node, &filters));
-    Ok(ok(&nodes.map(|node| response::node(node, &managers, &roots)).collect::<Vec<_>>()))
+    let nodes = listed.nodes.iter().filter(|node| filters.admits_node(node));
+    Ok(ok(&nodes.map(|node| document::node(node, &managers, &roots)).collect::<Vec<_>>()))
 }
 
 async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Response, Error> {
     // Who leads, and whom the leader reaches, comes with the list alone.
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
     let managers = Managers::of(&listed);
-    let node = find(&id, listed.nodes)?;
-    Ok(ok(&response::node(&node, &managers, &Roots::of(&cluster))))
+    let node = resolve(&id, &listed.nodes)?;
+    Ok(ok(&document::node(node, &managers, &Roots::of(&cluster))))
 }
 
 async fn remove(

@@ -8,8 +8,8 @@ use axum::{Extension, Router};
 use futures::TryStreamExt as _;
 use prost::Message;
 use shoal_api::{
-    CheckTasksRequest, ExportVolumeRequest, FlowsRequest, ImportVolumeRequest, ListVolumesRequest,
-    RemoveVolumeRequest,
+    CheckTasksRequest, ExportVolumeRequest, FlowsRequest, ImportVolumeRequest, ListSocketsRequest,
+    ListVolumesRequest, RemoveVolumeRequest,
 };
 use shoal_proxy::frames;
 use tonic::Status;
@@ -60,6 +60,7 @@ async fn call(
     let (parts, body) = request.into_parts();
     let (body, mut runtime) = (whole(&parts.headers, body).await?, daemon.runtime());
     match method.as_str() {
+        "ListSockets" => encode(runtime.list_sockets(decode::<ListSocketsRequest>(&body)?).await),
         "ListVolumes" => encode(runtime.list_volumes(decode::<ListVolumesRequest>(&body)?).await),
         "RemoveVolume" => {
             encode(runtime.remove_volume(decode::<RemoveVolumeRequest>(&body)?).await)

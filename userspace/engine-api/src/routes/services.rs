@@ -12,16 +12,16 @@ use shoal_api::{
     Reference, RemoveServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
 };
 use shoal_docker_model as docker;
+use shoal_docker_model::document;
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::resolve::position;
 
 use super::images;
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
-use crate::find::place;
 use crate::logs;
 use crate::request::{Login, Query, Word};
-use crate::response;
 use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {
@@ -40,30 +40,20 @@ const STATUS: Version = Version(41);
 /// First version whose clients ask a registry for an image's digest by themselves.
 const PINS: Version = Version(30);
 
-fn is_wanted(service: &Service, filters: &Filters) -> bool {
-    let none = Default::default();
-    let labels = service.spec.as_ref().map_or(&none, |spec| &spec.labels);
-    filters.begins("id", &service.id)
-        && filters.begins("name", service.name())
-        && filters.labels("label", labels)
-        && filters.is("mode", service.mode().word())
-        && filters.fits("runtime", |runtime| runtime.is_empty() || runtime == "container")
-}
-
 async fn list(
     State(daemon): State<Daemon>,
     version: Version,
     query: Query,
 ) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &FILTERS)?;
+    let filters = Filters::read(query.get("filters"), &FILTERS)?;
     let counts = version >= STATUS && query.flag("status")?;
     let listed = daemon.services().await?;
     let both = listed.services.iter().zip(&listed.statuses);
     let shown =
-        both.filter(|(service, _)| is_wanted(service, &filters)).map(|(service, status)| {
-            let mut shown = response::service(service, false);
+        both.filter(|(service, _)| filters.admits_service(service)).map(|(service, status)| {
+            let mut shown = document::service(service, false);
             if counts {
-                shown["ServiceStatus"] = response::status(status);
+                shown["ServiceStatus"] = document::status(status);
             }
             shown
         });
@@ -76,7 +66,7 @@ async fn inspect(
     query: Query,
 ) -> Result<Response, Error> {
     let defaults = query.flag("insertDefaults")?;
-    Ok(ok(&response::service(&daemon.find(&id).await?, defaults)))
+    Ok(ok(&document::service(&daemon.find(&id).await?, defaults)))
 }
 
 async fn remove(State(daemon): State<Daemon>, Word(id): Word) -> Result<StatusCode, Error> {
@@ -97,7 +87,7 @@ async fn identify(
             continue;
         }
         let target = &attachment.target;
-        attachment.target = match place(target, &networks) {
+        attachment.target = match position(target, &networks).map_err(Error::from) {
             Ok(place) => networks[place].id.clone(),
             // Docker's engines answer 500 for a network that is not there.
             Err(error) if error.status == StatusCode::NOT_FOUND => {

@@ -10,13 +10,13 @@ use shoal_api::{
     GetUnlockKeyRequest, InitRequest, JoinClusterRequest, LeaveRequest, NodeAvailability, RaftSpec,
     UnlockRequest, UpdateClusterRequest,
 };
+use shoal_docker_model::document;
 use shoal_docker_model::{ClusterSpec, object, root, word_or_default};
 
 use crate::body::{Json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::request::Query;
-use crate::response;
 use crate::version::Version;
 
 pub fn routes() -> Router<Daemon> {
@@ -68,8 +68,8 @@ fn listen(addr: String) -> String {
 
 async fn inspect(State(daemon): State<Daemon>) -> Result<Response, Error> {
     let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
-    let mut shown = response::cluster(&cluster, &listed.nodes);
-    shown["JoinTokens"] = response::tokens(&cluster);
+    let mut shown = document::cluster(&cluster, &listed.nodes);
+    shown["JoinTokens"] = document::tokens(&cluster);
     Ok(ok(&shown))
 }
 

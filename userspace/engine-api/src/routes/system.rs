@@ -2,19 +2,22 @@
 
 use axum::Router;
 use axum::extract::{Request, State};
+use axum::http::HeaderMap;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, PRAGMA};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::{Value, json};
 use shoal_api::{InfoResponse, ListImagesRequest, LocalState, Node};
+use shoal_docker_model::document;
+use shoal_docker_model::time;
 
 use crate::body::ok;
 use crate::daemon::{Daemon, is_manager};
 use crate::error::{Error, in_dockers_words};
 use crate::native::inventory::{self, Depth};
 use crate::native::usage;
-use crate::version::{NEWEST, OLDEST, Version};
-use crate::{response, time, volumes};
+use crate::version::{MULTIPLE_NETWORKS, NEWEST, OLDEST, Version};
+use crate::volumes;
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -24,14 +27,14 @@ pub fn routes() -> Router<Daemon> {
         .route("/system/df", get(disk_usage))
 }
 
-pub async fn ping(State(daemon): State<Daemon>) -> Response {
+pub async fn ping(State(daemon): State<Daemon>, headers: HeaderMap) -> Response {
     let swarm = match daemon.info().await {
         Ok(info) if is_manager(&info) => "active/manager",
         Ok(info) if info.state() == LocalState::Active => "active/worker",
         Ok(info) => state(&info),
         Err(_) => "error",
     };
-    let newest = newest(&daemon).await.to_string();
+    let newest = newest(&daemon, &headers).await.to_string();
     let headers = [
         (CONTENT_TYPE.as_str(), "text/plain; charset=utf-8"),
         (CACHE_CONTROL.as_str(), "no-cache, no-store, must-revalidate"),
@@ -44,18 +47,21 @@ pub async fn ping(State(daemon): State<Daemon>) -> Response {
 }
 
 /// What this release and the host's engine both speak: clients ask both.
-async fn newest(daemon: &Daemon) -> Version {
+async fn newest(daemon: &Daemon, headers: &HeaderMap) -> Version {
     let engines = match &daemon.engine {
         Some(engine) => engine.newest().await,
         None => None,
     };
-    engines.unwrap_or(NEWEST).min(NEWEST)
+    // With less, Compose connects all networks but the first after the creation, which is too late.
+    let is_compose =
+        headers.get("user-agent").is_some_and(|it| it.as_bytes().starts_with(b"compose/"));
+    engines.unwrap_or(NEWEST).clamp(if is_compose { MULTIPLE_NETWORKS } else { OLDEST }, NEWEST)
 }
 
-async fn version(State(daemon): State<Daemon>) -> Result<Response, Error> {
+async fn version(State(daemon): State<Daemon>, headers: HeaderMap) -> Result<Response, Error> {
     let info = daemon.info().await?;
     let host = Host::read();
-    let (newest, oldest) = (newest(&daemon).await.to_string(), OLDEST.to_string());
+    let (newest, oldest) = (newest(&daemon, &headers).await.to_string(), OLDEST.to_string());
     let details = json!({
         "ApiVersion": newest,
         "MinAPIVersion": oldest,
@@ -128,7 +134,7 @@ async fn info(State(daemon): State<Daemon>, version: Version) -> Result<Response
             "Volume": ["local"],
             "Network": ["host", "null", "overlay"],
             "Authorization": null,
-            "Log": ["journald", "json-file", "local", "none", "syslog"],
+            "Log": document::LOG_DRIVERS,
         },
         "Swarm": swarm,
         "KernelVersion": host.kernel,
@@ -225,7 +231,7 @@ async fn swarm(daemon: &Daemon, info: &InfoResponse) -> Value {
     swarm["Nodes"] = listed.nodes.len().into();
     swarm["Managers"] = managers.len().into();
     swarm["RemoteManagers"] = managers.into();
-    swarm["Cluster"] = response::cluster(&cluster, &listed.nodes);
+    swarm["Cluster"] = document::cluster(&cluster, &listed.nodes);
     swarm
 }
 

@@ -8,15 +8,15 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use axum::routing::get;
 use shoal_api::{Network, Node, Service, Task, TaskState, UpdateState, UpdateStatus};
+use shoal_docker_model::document;
+use shoal_docker_model::filter::Filters;
+use shoal_docker_model::resolve::{Named, position};
 
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
-use crate::filters::Filters;
-use crate::find::{Named, place};
 use crate::logs;
 use crate::request::{Query, Word};
-use crate::response;
 
 pub fn routes() -> Router<Daemon> {
     Router::new()
@@ -39,8 +39,8 @@ async fn networks(daemon: &Daemon, tasks: &[Task]) -> Result<BTreeMap<String, Ne
 
 /// Ids of the objects that a filter names.
 fn ids<T: Named>(filters: &Filters, name: &str, objects: &[T]) -> Result<Vec<String>, Error> {
-    let id = |word| place(word, objects).map(|place| objects[place].id().to_owned());
-    filters.get(name).map(id).collect()
+    let id = |word| Ok(objects[position(word, objects)?].id().to_owned());
+    filters.values(name).map(id).collect()
 }
 
 /// The states that are wanted, by Docker's words.
@@ -53,7 +53,7 @@ fn desired(filters: &Filters) -> Result<Vec<TaskState>, Error> {
             message: format!("Invalid desired-state filter: '{word}'"),
         })
     };
-    filters.get("desired-state").map(state).collect()
+    filters.values("desired-state").map(state).collect()
 }
 
 /// Whether a task is as its service's spec wants it. One of an older version may be, as after a
@@ -69,10 +69,10 @@ fn stands(service: &Service, task: &Task) -> bool {
 }
 
 async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Error> {
-    let filters = Filters::read(&query, &FILTERS)?;
+    let filters = Filters::read(query.get("filters"), &FILTERS)?;
     let desired = desired(&filters)?;
-    let current = filters.get("_up-to-date").any(|word| word == "true" || word == "1");
-    let words = |name: &str| filters.get(name).map(str::to_owned).collect::<Vec<_>>();
+    let current = filters.values("_up-to-date").any(|word| word == "true" || word == "1");
+    let words = |name: &str| filters.values(name).map(str::to_owned).collect::<Vec<_>>();
     let services: Vec<Service> = match filters.has("service") {
         true => daemon.meant(words("service")).await?,
         false if current || filters.has("label") => daemon.services().await?.services,
@@ -95,19 +95,19 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
             && filters.begins("id", &task.id)
             && filters.begins("name", &task.name())
             && (!filters.has("label") || has_labels(task))
-            && filters.fits("runtime", |runtime| runtime.is_empty() || runtime == "container")
+            && filters.any("runtime", |runtime| runtime.is_empty() || runtime == "container")
             && (desired.is_empty() || desired.contains(&task.desired_state()))
             && (!current || by_id.get(task.service_id.as_str()).is_some_and(|it| stands(it, task)))
     };
     let tasks: Vec<Task> = tasks.into_iter().filter(|task| is_wanted(task)).collect();
     let networks = networks(&daemon, &tasks).await?;
-    Ok(ok(&tasks.iter().map(|task| response::task(task, &networks)).collect::<Vec<_>>()))
+    Ok(ok(&tasks.iter().map(|task| document::task(task, &networks)).collect::<Vec<_>>()))
 }
 
 async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Response, Error> {
     let task: Task = daemon.find(&id).await?;
     let networks = networks(&daemon, std::slice::from_ref(&task)).await?;
-    Ok(ok(&response::task(&task, &networks)))
+    Ok(ok(&document::task(&task, &networks)))
 }
 
 #[cfg(test)]

@@ -151,6 +151,8 @@ pub fn manager() -> Fake {
         ..Cluster::default()
     };
     let status = ServiceStatus {
+        backends: None,
+        crash_loop_at_ns: 0,
         service_id: "svc1".into(),
         running_tasks: 1,
         desired_tasks: 2,

@@ -180,7 +180,7 @@ async fn a_fixed_address_is_refused_on_networks_of_the_cluster_only() {
 
     daemon.answers("Local/PrepareContainer", PrepareContainerResponse::default());
     daemon.answers("Local/ConnectContainer", ConnectContainerResponse {});
-    for (address, expected) in [("10.0.1.9", "leave --ip out"), ("", "HTTP/1.1 200")] {
+    for (address, expected) in [("10.0.1.9", "omit --ip"), ("", "HTTP/1.1 200")] {
         let answer = tell(&path, "/containers/create", &create("back", address)).await;
         assert!(answer.contains(expected), "{answer}");
         let connect = json!({ "Container": "attached", "EndpointConfig": endpoint(address) });
@@ -214,7 +214,7 @@ async fn a_network_of_the_engine_is_reached_by_its_name_whatever_the_cluster_has
         let answer = tell(&path, to, body).await;
         assert!(answer.ends_with(body), "{to}: {answer}");
     }
-    assert!(tell(&path, "/networks/net1/connect", body).await.contains("create it anew"));
+    assert!(tell(&path, "/networks/net1/connect", body).await.contains("recreate it"));
 }
 
 #[tokio::test]

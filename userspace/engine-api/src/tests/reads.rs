@@ -175,7 +175,7 @@ async fn a_node_says_whether_it_manages() {
     let mut listed = fake.get("/nodes").await;
     without_tls(&mut listed[0]["Description"]);
     let plugins = listed[0]["Description"]["Engine"]["Plugins"].clone();
-    assert_eq!(plugins[3], json!({ "Type": "Network", "Name": "overlay" }));
+    assert_eq!(plugins[5], json!({ "Type": "Network", "Name": "overlay" }));
     let rest = json!({
         "Spec": { "Labels": {}, "Role": "manager", "Availability": "active" },
         "Description": {
@@ -211,7 +211,9 @@ async fn networks_secrets_and_configs_have_dockers_fields() {
         "Options": { "com.docker.network.driver.overlay.vxlanid_list": "4097" }, "Labels": {},
     });
     assert_eq!(fake.get("/networks").await, json!([network]));
-    assert_eq!(fake.get("/networks/back?scope=swarm").await, network);
+    let mut inspected = fake.get("/networks/back?scope=swarm").await;
+    assert_eq!(inspected["Containers"].take()["c1"]["Name"], "web.1.task1");
+    assert_eq!(inspected, network);
     let file = |id: &str, spec: Value| object(id, json!({ "Spec": spec }));
     let secret = file("sec1", json!({ "Name": "password", "Labels": {} }));
     assert_eq!(fake.get("/secrets").await, json!([secret]));
@@ -320,8 +322,8 @@ async fn what_is_not_there_says_so() {
     check("GET /services/none", 404, "service none not found").await;
     check("GET /nowhere", 404, "page not found").await;
     check("PUT /services", 404, "page not found").await;
-    check("POST /containers/create", 501, "there are no containers to make").await;
-    check("POST /build", 501, "no Docker Engine answers on this host").await;
+    check("POST /containers/create", 501, "there are no containers to create").await;
+    check("POST /build", 501, "no Docker Engine responds on this host").await;
     check("POST /v1.41/networks/back/connect", 501, "there are no containers to connect").await;
     check("GET /v1.99/services", 400, "client version 1.99 is too new").await;
     check("GET /v1.12/services", 400, "client version 1.12 is too old").await;

@@ -53,6 +53,7 @@ async fn events_come_one_a_line_in_dockers_form() {
     let mut before = service();
     before.spec.as_mut().unwrap().replicas = 1;
     let event = |action: EventAction, object: shoal_api::Object, old| Event {
+        user: String::new(),
         action: action.into(),
         object: Some(object),
         old,

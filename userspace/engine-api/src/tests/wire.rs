@@ -181,7 +181,7 @@ async fn clients_that_stop_in_the_middle_of_large_bodies_hold_up_others_for_a_wh
     }
     let large = format!("{{\"Name\":{half:?}}}");
     let answer = server.talk(&post(&large, "application/json", large.len())).await;
-    assert!(answer.starts_with("HTTP/1.1 ") && !answer.contains("in time"), "{answer}");
+    assert!(answer.starts_with("HTTP/1.1 ") && !answer.contains("timed out"), "{answer}");
 }
 
 #[tokio::test]
@@ -208,5 +208,5 @@ async fn a_fault_of_the_daemon_is_an_answer_and_no_end() {
     let response = server::answer(faulty, Request::new(Body::empty())).await;
     assert_eq!(response.status(), StatusCode::INTERNAL_SERVER_ERROR);
     let said = response.into_body().collect().await.unwrap().to_bytes();
-    assert_eq!(said, "{\"message\":\"the Shoal daemon failed; its log says why\"}\n");
+    assert_eq!(said, "{\"message\":\"the Shoal daemon failed; see its log\"}\n");
 }

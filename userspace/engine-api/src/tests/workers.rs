@@ -150,8 +150,8 @@ async fn check_refused(reply: fn(&str) -> Reply, cause: &str) {
 #[tokio::test]
 async fn a_ping_that_never_ends_is_given_up() {
     tokio::join!(
-        check_refused(|_| flood(), "node w does not answer"),
-        check_refused(|_| once(CHUNKED), "node w does not answer"),
+        check_refused(|_| flood(), "node w does not respond"),
+        check_refused(|_| once(CHUNKED), "node w does not respond"),
     );
 }
 

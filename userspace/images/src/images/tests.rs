@@ -394,7 +394,7 @@ async fn an_image_that_lies_is_refused_in_one_sentence_and_leaves_nothing() {
     let bomb = with(Layer::default().file("zeros", &vec![0; 8 << 20]));
     check(&bomb, "it unpacks to more than 4194304 bytes, which is this node's limit").await;
     let other = saved_for("x", "s390x", &json!({}), &[Layer::default().bytes()]);
-    check(&other, "it is for linux/s390x, and this node is ").await;
+    check(&other, "its platform linux/s390x does not match the node's platform ").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -415,7 +415,7 @@ async fn a_layer_that_was_exchanged_in_the_registry_is_found_out() {
         assert!(error.contains(expected), "{error}");
         nothing_is_left(&dir).await;
     };
-    check(&bytes, " is damaged or forged: its content has the digest sha256:").await;
-    let text = format!("the registry has 1000 bytes of it, not {length}");
+    check(&bytes, " is corrupt or was tampered with: its content has the digest sha256:").await;
+    let text = format!("size mismatch: the registry has 1000 bytes, expected {length}");
     check(&bytes[..1_000], &text).await;
 }

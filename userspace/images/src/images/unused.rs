@@ -32,7 +32,7 @@ impl Images {
                 meaning.used_s = None;
             }
         });
-        kept.map_err(|source| ImageError::Store { what: "keep an image", source })
+        kept.map_err(|source| ImageError::Store { what: "pin an image", source })
     }
 
     /// Removes what came with tasks and none has used for `keep`, and the longest unused earlier

@@ -106,7 +106,7 @@ fn what_a_layout_has_beside_an_image_for_this_host_is_passed_over() {
     assert_eq!(load(&[notes.clone(), other.clone()], true).unwrap()[0].names, ["web:1"]);
     let signs = json!({ "digest": digest(signature.as_bytes()), "size": signature.len() });
     assert_eq!(load(std::slice::from_ref(&signs), true).unwrap().len(), 1);
-    assert!(load(&[signs], false).unwrap_err().contains("its layers are no archives"));
+    assert!(load(&[signs], false).unwrap_err().contains("its layers are not archives"));
     assert!(load(&[other], false).unwrap_err().contains("no matching manifest for linux/"));
     assert!(load(&[notes], false).unwrap_err().contains("its manifest cannot be read"));
 }
@@ -152,18 +152,18 @@ fn an_archive_that_is_none_or_damaged_is_refused_and_leaves_nothing() {
     };
     let layer = Layer::default().file("file", b"content").bytes();
     let good = saved("web", &json!({}), std::slice::from_ref(&layer));
-    check(&good[..good.len() / 2], "the archive cannot be loaded: it ends too early");
+    check(&good[..good.len() / 2], "the archive cannot be loaded: it is truncated");
     check(b"", "it has neither manifest.json nor index.json");
-    check(b"\xfd7zXZ\0", "it is packed with xz: unpack it first, as in `xz -dc FILE | ");
+    check(b"\xfd7zXZ\0", "it is compressed with xz: decompress it first, as in `xz -dc FILE | ");
     check(&layer, "it has neither manifest.json nor index.json");
-    check(&saved("Web", &json!({}), std::slice::from_ref(&layer)), "it names an image \"Web\"");
+    check(&saved("Web", &json!({}), std::slice::from_ref(&layer)), "invalid image name \"Web\"");
     let foreign = saved_for("web", "s390x", &json!({}), std::slice::from_ref(&layer));
-    check(&foreign, "it is for linux/s390x, and this node is linux/");
+    check(&foreign, "its platform linux/s390x does not match the node's platform linux/");
     let bad = Layer::default().file("../../etc/cron.d/x", b"").bytes();
     check(&saved("web", &json!({}), &[layer.clone(), bad]), "is outside of the image's root");
     // A blob that is not what its name says.
     let text = String::from_utf8_lossy(&layout(&layer, "a:1")).replace("\"none\"", "\"nono\"");
-    check(text.as_bytes(), "damaged");
+    check(text.as_bytes(), "corrupt");
     let manifest = b"[{\"Config\":\"../../../etc/passwd\",\"Layers\":[]}]";
     let outside = Layer::default().file("manifest.json", manifest).bytes();
     check(&outside, "it has no file \"etc/passwd\"");

@@ -16,7 +16,7 @@ use super::{COMPLAINT_MAX, Login, RegistryError, head, innermost, is_busy, wait}
 /// Who asks for what.
 pub(super) struct Question<'a> {
     pub(super) endpoint: &'a Endpoint,
-    /// Its path in the registry.
+    /// Its path in the registry; empty to only log in.
     pub(super) repository: &'a str,
     pub(super) login: Option<&'a Login>,
 }
@@ -65,17 +65,19 @@ impl Question<'_> {
     async fn token(&self, challenge: Challenge) -> Result<String, RegistryError> {
         let Challenge { realm, service, mut scope } = challenge;
         let refused = RegistryError::Refused;
-        let no_address = |_| refused(format!("the registry wants a token from {realm:?}"));
+        let no_address = |_| refused(format!("the registry requires a token from {realm:?}"));
         let mut server = Url::parse(&realm).map_err(no_address)?;
         let host = server.host_str().unwrap_or_default().to_owned();
         if self.login.is_some() && server.scheme() != "https" && !self.endpoint.is_open {
-            let text = format!("the registry wants its login sent to {host} without encryption");
+            let text =
+                format!("the registry requires sending credentials to {host} without encryption");
             return Err(refused(text));
         }
-        if scope.is_empty() {
+        if scope.is_empty() && !self.repository.is_empty() {
             scope = format!("repository:{}:pull", self.repository);
         }
-        let mut words = vec![("service", service.as_str()), ("scope", &scope)];
+        let mut words = vec![("service", service.as_str())];
+        words.extend((!scope.is_empty()).then_some(("scope", scope.as_str())));
         let identity = self.login.filter(|login| !login.identity_token.is_empty());
         let request = if let Some(login) = identity {
             words.extend([
@@ -105,10 +107,10 @@ impl Question<'_> {
             let (bytes, _) = head(&mut answer, COMPLAINT_MAX).await.map_err(RegistryError::Away)?;
             let token = serde_json::from_slice::<Token>(&bytes).ok();
             let token = token.and_then(|it| it.token.or(it.access_token));
-            return token.ok_or_else(|| refused(format!("{host} answers without a token")));
+            return token.ok_or_else(|| refused(format!("{host} returned no token")));
         }
         let reason =
-            format!("the registry's token server {host} answered with status {}", status.as_u16());
+            format!("the registry's token server {host} returned status {}", status.as_u16());
         Err(match status {
             _ if is_busy(status) => RegistryError::Busy { reason, wait: wait(answer.headers()) },
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {

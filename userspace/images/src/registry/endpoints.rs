@@ -112,7 +112,8 @@ fn client(directory: &Path, any_certificate: bool) -> Result<Client, RegistryErr
     builder.build().map_err(|error| {
         let reason = innermost(&error);
         RegistryError::Refused(format!(
-            "no registry can be asked: {reason}; is this host's package ca-certificates installed?"
+            "cannot create the registry client: {reason}; is this host's package ca-certificates \
+             installed?"
         ))
     })
 }
@@ -159,7 +160,10 @@ fn authority(path: &Path) -> io::Result<Option<String>> {
     let pem = read_pem(path)?;
     let is_pem = pem.contains("-----BEGIN CERTIFICATE-----");
     if !is_pem {
-        tracing::warn!(file = %path.display(), "no certificate in PEM form, so it is not trusted");
+        tracing::warn!(
+            file = %path.display(),
+            "no certificate in PEM format, so it is not trusted"
+        );
     }
     Ok(is_pem.then_some(pem))
 }

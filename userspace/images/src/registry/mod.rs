@@ -17,11 +17,13 @@ use crate::config::{DESCRIPTION_MAX, Descriptor};
 use crate::digest::Digest;
 
 mod authorization;
+mod check;
 mod endpoints;
 mod insecure;
 mod login;
 mod trust;
 
+pub(crate) use self::check::check_login;
 use self::endpoints::Endpoint;
 pub(crate) use self::endpoints::Registries;
 pub use self::login::Login;
@@ -99,7 +101,7 @@ impl Repository {
         registries: &Registries,
         but: usize,
     ) -> Result<(Self, Vec<u8>), RegistryError> {
-        let mut last = RegistryError::Away("no way to the registry".into());
+        let mut last = RegistryError::Away("no registry endpoint is available".into());
         for (number, endpoint) in
             registries.endpoints(reference.domain()).await?.into_iter().enumerate()
         {
@@ -114,7 +116,7 @@ impl Repository {
                 Ok(manifest) => return Ok((repository, manifest)),
                 Err(error) if repository.endpoint.is_mirror => {
                     let mirror = &repository.endpoint.base;
-                    tracing::debug!(%error, mirror, "the registry is asked");
+                    tracing::debug!(%error, mirror, "mirror failed; trying the next endpoint");
                 }
                 // Perhaps it speaks the other protocol.
                 Err(error @ RegistryError::Away(_)) => last = error,
@@ -194,7 +196,7 @@ impl Repository {
             }
             let answer = request.send().await.map_err(|error| {
                 let (registry, reason) = (self.reference.domain(), innermost(&error));
-                RegistryError::Away(format!("registry {registry} does not answer: {reason}"))
+                RegistryError::Away(format!("registry {registry} does not respond: {reason}"))
             })?;
             if answer.status().is_success() {
                 return Ok(answer);
@@ -221,7 +223,7 @@ impl Repository {
         let first = said.errors.into_iter().next().unwrap_or_default();
         if is_busy(status) {
             let reason = match first.message.as_str() {
-                "" => format!("the registry answered with status {}", status.as_u16()),
+                "" => format!("the registry returned status {}", status.as_u16()),
                 message => format!("{}: {message}", first.code.to_lowercase()),
             };
             return RegistryError::Busy { reason, wait };
@@ -233,11 +235,10 @@ impl Repository {
             )),
             "NAME_UNKNOWN" | "DENIED" | "UNAUTHORIZED" => self.denied(),
             _ if status == StatusCode::UNAUTHORIZED => self.denied(),
-            _ if first.message.is_empty() => RegistryError::Refused(format!(
-                "the registry answered with status {}",
-                status.as_u16()
-            )),
-            _ => RegistryError::Refused(format!("the registry says: {}", first.message)),
+            _ if first.message.is_empty() => {
+                RegistryError::Refused(format!("the registry returned status {}", status.as_u16()))
+            }
+            _ => RegistryError::Refused(format!("registry error: {}", first.message)),
         }
     }
 

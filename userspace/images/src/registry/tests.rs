@@ -114,9 +114,9 @@ async fn a_busy_server_is_no_refusal_and_says_when_to_come_back() {
         assert_eq!(server.open(None).await, Err(RegistryError::Busy { reason, wait }));
     };
     let token = with_token((503, "retry-after: 7\r\n", "busy"));
-    check(token, "the registry's token server ADDR answered with status 503", Some(7)).await;
+    check(token, "the registry's token server ADDR returned status 503", Some(7)).await;
     let plain = Server::new(|_, _| (429, "retry-after: 2\r\n", "Too Many Requests"));
-    check(plain, "the registry answered with status 429", Some(2)).await;
+    check(plain, "the registry returned status 429", Some(2)).await;
     let json = r#"{"errors":[{"code":"TOOMANYREQUESTS","message":"slow down"}]}"#;
     let limited = Server::new(move |_, _| (429, "", json));
     check(limited, "toomanyrequests: slow down", None).await;
@@ -160,7 +160,7 @@ async fn a_registry_that_is_not_there_is_said_to_be_away() {
     let reference = Reference::parse(&format!("127.0.0.1:{port}/a")).unwrap();
     let opened = Repository::open(&reference, None, &Registries::default(), 0).await;
     let Err(RegistryError::Away(text)) = opened else { panic!("somebody answered") };
-    let expected = format!("registry 127.0.0.1:{port} does not answer: Connection refused");
+    let expected = format!("registry 127.0.0.1:{port} does not respond: Connection refused");
     assert!(text.starts_with(&expected), "{text}");
 }
 

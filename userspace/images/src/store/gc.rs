@@ -17,7 +17,7 @@ impl Store {
         let in_use = self.in_use()?;
         let expired = names::expired(&self.names(), &in_use, now_s, keep_s);
         if !expired.is_empty() {
-            tracing::info!(images = ?expired, "no task has used them for long: they go");
+            tracing::info!(images = ?expired, "removing unused images");
             self.forget(&expired.into_iter().collect())?;
         }
         let has_room = self.make_room(&in_use, now_s)?;
@@ -30,7 +30,7 @@ impl Store {
             let Some(oldest) = names::oldest(&self.names(), in_use, now_s) else {
                 return Ok(false);
             };
-            tracing::info!(image = oldest, "the disk is nearly full, and no task uses it: it goes");
+            tracing::info!(image = oldest, "the disk is nearly full; removing an unused image");
             if !self.forget(&HashSet::from([oldest]))? {
                 return Ok(false);
             }

@@ -73,11 +73,11 @@ fn a_layer_that_is_not_what_it_should_be_leaves_nothing() {
         assert!(error.ends_with(expected), "{error}");
         assert_eq!(count(&store), [0, 0, 0]);
     };
-    check(&layer[..2_000], "it ends too early");
+    check(&layer[..2_000], "it is truncated");
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
     gzip.write_all(&layer).unwrap();
-    check(&gzip.finish().unwrap()[..2_000], "it ends too early");
-    check(b"hello", "it ends too early");
+    check(&gzip.finish().unwrap()[..2_000], "it is truncated");
+    check(b"hello", "it is truncated");
     let other = Layer::default().file("file", &[8; 4_000]).bytes();
     check(&other, &format!("its content has the digest {}", id(&other)));
 }

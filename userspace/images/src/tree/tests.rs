@@ -184,7 +184,7 @@ fn no_name_and_no_link_leads_out_of_the_root() {
         &[(FILE, "../.wh.outside", "")],
         Err("\"../.wh.outside\" is outside of the image's root"),
     );
-    check(&[(FILE, "a/.wh...", "")], Err("\"a/.wh...\" takes away no file"));
+    check(&[(FILE, "a/.wh...", "")], Err("\"a/.wh...\" is an invalid whiteout"));
     let text = "\"a\" is a link to \"/etc/passwd\", which is not in the layer";
     check(&[(LINK, "a", "/etc/passwd")], Err(text));
     // Inside, these are names of their own root.

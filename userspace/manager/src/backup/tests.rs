@@ -3,7 +3,7 @@
 use shoal_api::{Batch, Cluster, Service};
 
 use super::*;
-use crate::types::LogId;
+use crate::consensus::types::LogId;
 
 fn key() -> BackupKey {
     BackupKey::from_bytes([3; 32])
@@ -18,7 +18,7 @@ fn source(services: u32) -> Source {
         Service { id, number: number + 1, spec: Some(spec), ..Service::default() }.put()
     });
     let changes = std::iter::once(cluster.put()).chain(services).collect();
-    store.apply(7, &Batch { changes, now_ns: 1 }).unwrap();
+    store.apply(7, &Batch { changes, now_ns: 1, ..Batch::default() }).unwrap();
     let last_log_id = Some(LogId { leader_id: 2u64.into(), index: 9 });
     Source {
         identity: Identity { node_id: "n1".into(), raft_id: 4 },
@@ -74,12 +74,12 @@ fn a_foreign_file_another_key_and_a_newer_version_are_named() {
     let good = bytes(2);
     let text = |bytes: &[u8], key: &BackupKey| open(bytes, key).err().unwrap().to_string();
     for foreign in [&b""[..], b"PK\x03\x04 and some more", b"SHOALBA"] {
-        assert_eq!(text(foreign, &key()), "this is not a backup of Shoal");
+        assert_eq!(text(foreign, &key()), "this is not a Shoal backup");
     }
     let other = BackupKey::from_bytes([4; 32]);
     assert_eq!(
         text(&good, &other),
-        "this backup does not open: the key is another one's, or the file is damaged"
+        "cannot decrypt this backup: the key is wrong, or the file is corrupt"
     );
     let mut newer = good.clone();
     newer[8] = 2;
@@ -89,10 +89,7 @@ fn a_foreign_file_another_key_and_a_newer_version_are_named() {
          that wrote it"
     );
     let first = HEADER + shoal_identity::stream::HEADER + PIECE + shoal_identity::seal::TAG;
-    assert_eq!(
-        text(&bytes(30_000)[..first], &key()),
-        "this backup is not complete: its end is missing"
-    );
+    assert_eq!(text(&bytes(30_000)[..first], &key()), "this backup is truncated");
 }
 
 /// What a backup of these parts is read as.
@@ -115,7 +112,7 @@ fn parts_that_do_not_belong_together_are_refused() {
         ..Manifest::default()
     };
     assert_eq!(read(&manifest, &snapshot), "");
-    let refusal = "this backup is damaged: its parts do not belong together";
+    let refusal = "this backup is corrupt: its parts are inconsistent";
     let others = [
         Manifest { index: 8, ..manifest.clone() },
         Manifest { index: 0, ..manifest.clone() },

@@ -132,13 +132,16 @@ async fn a_certificate_of_the_cluster_is_taken_and_a_foreign_one_is_not() {
     let other = node(5, NodeRole::Manager).1;
     for (answer, expected) in [
         (issue(&Root::found(&[7; 32], now()), &csr, &identity), "not issued by this cluster"),
-        (issue(&cluster.root, &csr, &worker), "does not name the node"),
-        (issue(&cluster.root, &other, &identity), "not for the key"),
-        (signed("hello"), "no certificate in PEM form"),
+        (issue(&cluster.root, &csr, &worker), "does not have the requested subject"),
+        (issue(&cluster.root, &other, &identity), "not match the requested key"),
+        (signed("hello"), "no certificate in PEM format"),
     ] {
         let url = serves(&cluster, answer).await;
         let error = cluster.sign(&url).await.unwrap_err().to_string();
-        assert!(error.contains("cannot be used") && error.contains(expected), "{error}");
+        assert!(
+            error.contains("returned an invalid certificate") && error.contains(expected),
+            "{error}"
+        );
     }
 }
 
@@ -149,11 +152,11 @@ async fn an_answer_that_is_not_cfssls_is_refused_with_its_reason() {
         "{\"success\":false,\"result\":null,\"errors\":[{\"code\":1,\"message\":\"policy\\n1\"}]}";
     for (answer, expected) in [
         (http("400 Bad Request", no), "refused to sign: policy 1"),
-        (http("200 OK", "<html>"), "did not answer as CFSSL does (HTTP status 200)"),
-        (http("404 Not Found", "gone"), "did not answer as CFSSL does (HTTP status 404)"),
-        (http("200 OK", &"x".repeat(MAX_ANSWER + 1)), "did not answer: length limit exceeded"),
-        (b"hello\r\n\r\n".to_vec(), "did not answer: invalid HTTP"),
-        (Vec::new(), "did not answer: "),
+        (http("200 OK", "<html>"), "returned an invalid CFSSL response (HTTP status 200)"),
+        (http("404 Not Found", "gone"), "returned an invalid CFSSL response (HTTP status 404)"),
+        (http("200 OK", &"x".repeat(MAX_ANSWER + 1)), "did not respond: length limit exceeded"),
+        (b"hello\r\n\r\n".to_vec(), "did not respond: invalid HTTP"),
+        (Vec::new(), "did not respond: "),
     ] {
         let url = serves(&cluster, answer).await;
         let error = cluster.sign(&url).await.unwrap_err().to_string();
@@ -200,7 +203,7 @@ async fn a_silent_signer_is_given_up_and_the_next_one_is_asked() {
     };
     let (lone, issued) = tokio::join!(ask(&signers[..1]), ask(&signers));
     let lone = lone.unwrap_err().to_string();
-    assert!(lone.ends_with("did not answer within 5 s"), "{lone}");
+    assert!(lone.ends_with("did not respond within 5 s"), "{lone}");
     let issued = issued.unwrap();
     assert_eq!(Certificate::from_pem(&issued.chain_pem).unwrap().identity, identity);
     assert!(matches!(ask(&[]).await, Err(ExternalCaError::None)));

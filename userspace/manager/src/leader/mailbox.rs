@@ -32,6 +32,8 @@ pub enum Command {
     Write {
         /// What for.
         write: Box<Write>,
+        /// Who asked for it; empty for a node.
+        user: String,
         /// Answered when the write has committed or was refused.
         reply: Reply,
     },

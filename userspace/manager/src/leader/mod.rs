@@ -22,26 +22,26 @@ use shoal_api::{
     Batch, HeartbeatRequest, Managers, SessionMessage, SessionStart, Standing, Write, WriteResult,
     session_message, write,
 };
-use shoal_control::{Claim, Control, Input, Refusal, Store};
+use shoal_control::{Claim, ClockCorrection, Control, Input, Refusal, Store};
 use tonic::Status;
 use tracing::{debug, error, info, warn};
 
-use self::clock::Clock;
 pub use self::clock::Clocks;
+use self::clock::{CORRECTION_DELAY, Clock};
 use self::kernels::Kernels;
 use self::mailbox::Inbox;
 pub use self::mailbox::{Command, LastHeard, Mailbox, Messages, NotServing, Reply};
 use self::reports::Reports;
 use self::stall::detect_stall;
 pub use self::supervisor::{Leadership, has_quorum};
-use crate::members;
+use crate::consensus::members;
+use crate::consensus::state_machine::Raft;
+use crate::consensus::state_machine::View;
+use crate::consensus::timing::AdaptiveTiming;
+use crate::consensus::types::{Outcome, Proposal};
 use crate::observation::Observation;
 use crate::platform::{Env, Platform};
 use crate::rpc::status;
-use crate::state_machine::Raft;
-use crate::state_machine::View;
-use crate::timing::AdaptiveTiming;
-use crate::types::{Outcome, Proposal};
 
 mod clock;
 mod kernels;
@@ -49,6 +49,7 @@ mod mailbox;
 mod reports;
 mod stall;
 mod supervisor;
+mod users;
 
 /// Commands that one step takes in, so that their changes share a batch. A report counts as many
 /// as it has tasks, a write as one for every KiB: the batch must fit in a message.
@@ -88,12 +89,16 @@ struct Leader<P: Platform> {
     /// Who waits for the answer to a ticket.
     waiting: BTreeMap<u64, Reply>,
     tickets: u64,
+    users: users::Users,
     managers: Vec<String>,
     inputs: Vec<Input>,
     reports: Reports,
     /// Since it listened last.
     stalled: bool,
 }
+
+/// The cluster's time has changed, so the loop's timers are void and a new loop must follow.
+struct Restart;
 
 impl<P: Platform> Leader<P> {
     fn new(leadership: &Leadership<P>, term: u64) -> Self {
@@ -116,6 +121,7 @@ impl<P: Platform> Leader<P> {
             kernels: Kernels::default(),
             waiting: BTreeMap::new(),
             tickets: 0,
+            users: users::Users::default(),
             managers: store.manager_addrs(),
             inputs: vec![Input::Leader { raft_id: leadership.raft_id }],
             reports: Reports::default(),
@@ -139,19 +145,24 @@ impl<P: Platform> Leader<P> {
         leader
     }
 
-    /// Ends when the Raft node cannot go on; else it is dropped.
-    async fn run(mut self, mut inbox: Inbox) {
+    /// Ends with `None` when the Raft node cannot go on.
+    async fn run(mut self, mut inbox: Inbox) -> Option<Restart> {
         loop {
-            if self.step().await.is_none() {
-                return;
+            self.step().await?;
+            if let Some(correction) = self.clock.correction(&self.view) {
+                if let ClockCorrection::Back(batch) = correction {
+                    self.propose(batch).await?;
+                }
+                return Some(Restart);
             }
             let deadlines = [self.control.deadline(), self.reports.deadline()];
             let deadline = deadlines.into_iter().flatten().min();
             let wait = deadline.map_or(Duration::MAX, |deadline| deadline.since(self.clock.now()));
             let (next, stalled) =
-                detect_stall(&self.env, self.env.timeout(wait, inbox.next())).await;
+                detect_stall(&self.env, self.env.timeout(wait.min(CORRECTION_DELAY), inbox.next()))
+                    .await;
             let mut next = match next {
-                Some(None) => return,
+                Some(None) => return None,
                 Some(first) => first,
                 // A deadline is due.
                 None => None,
@@ -183,8 +194,9 @@ impl<P: Platform> Leader<P> {
     fn take(&mut self, command: Command) {
         let weight = weight(&command);
         match command {
-            Command::Write { write, reply } => {
+            Command::Write { write, user, reply } => {
                 let id = self.ticket(Some(reply));
+                self.users.add(id, user, &write);
                 self.inputs.push(Input::Write { id, write: *write });
             }
             Command::Statuses { session_id, caller, updates, reply } => {
@@ -305,7 +317,8 @@ impl<P: Platform> Leader<P> {
             }
         }
         let mut committed = None;
-        if let Some(batch) = step.batch {
+        let users = self.users.take(&step.on_commit, step.refused.iter().map(|(id, _)| *id));
+        if let Some(batch) = step.batch.map(|it| Batch { users, ..it }) {
             let proposed_at = self.env.now();
             let (outcome, stalled) = detect_stall(&self.env, self.propose(batch)).await;
             self.stalled |= stalled;
@@ -388,7 +401,7 @@ impl<P: Platform> Leader<P> {
                 Ok(Ok(response)) => return Some(response.data),
                 // It was refused before it entered the log, so it may be proposed again.
                 Ok(Err(ClientWriteError::ForwardToLeader(reason))) => {
-                    debug!(%reason, "the proposal must wait");
+                    debug!(%reason, "proposal deferred");
                     self.env.witness(&Observation::Waits);
                     self.env.sleep(RETRY_INTERVAL).await;
                 }
@@ -397,7 +410,7 @@ impl<P: Platform> Leader<P> {
                     return None;
                 }
                 Err(_dropped) => {
-                    warn!("the proposal was given up by Raft");
+                    warn!("Raft dropped the proposal");
                     return None;
                 }
             }
@@ -445,7 +458,7 @@ impl<P: Platform> Leader<P> {
     fn send(&mut self, session_id: &str, what: session_message::Message) {
         let Some(session) = self.sessions.get(session_id) else { return };
         if session.messages.try_send(message(what)).is_err() {
-            debug!(session_id, "the agent is gone or too slow, its session ends");
+            debug!(session_id, "closing the session of a disconnected or slow agent");
             self.sessions.remove(session_id);
             self.take_reports();
             self.inputs.push(Input::SessionClosed { session_id: session_id.to_owned() });

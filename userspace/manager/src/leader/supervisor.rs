@@ -17,13 +17,13 @@ use tracing::{debug, warn};
 
 use super::clock::{Clock, Clocks};
 use super::{LastHeard, Leader, Mailbox, Reply, knows};
-use crate::members;
+use crate::consensus::members;
+use crate::consensus::state_machine::Raft;
+use crate::consensus::state_machine::View;
+use crate::consensus::timing::AdaptiveTiming;
+use crate::consensus::types::{Real, Types};
 use crate::observation::Observation;
 use crate::platform::{Env, Platform};
-use crate::state_machine::Raft;
-use crate::state_machine::View;
-use crate::timing::AdaptiveTiming;
-use crate::types::{Real, Types};
 
 /// How long a leader goes on without a word of a quorum: longer than its lease, which a starved
 /// machine may miss for a moment, and shorter than the silence after which a node is down. It may
@@ -82,27 +82,31 @@ impl<P: Platform> Leadership<P> {
             };
             if let Some(term) = term {
                 let commands = self.mailbox.open();
-                debug!(term, "leading");
+                debug!(term, "acquired leadership");
                 self.env.witness(&Observation::Leads(term));
                 let mut leader = pin!(Leader::new(&self, term).run(commands));
+                let mut restart = None;
                 tokio::select! {
                     biased;
                     // First, so that a loop whose office is over takes no further step.
                     () = self.lost(term) => {}
-                    () = &mut leader => {}
+                    end = &mut leader => restart = end,
                     heir = self.reconcile() => if let Some(heir) = heir {
                         // What was taken is answered; what comes now waits for the next leader.
                         self.mailbox.close();
                         let drain = DRAIN_TIMEOUT + self.timing.round_trip() * 3;
                         if self.env.timeout(drain, leader).await.is_none() {
-                            warn!("some writes have no answer yet");
+                            warn!("some writes are still pending");
                         }
                         members::hand_over(&self.raft, heir, &self.env).await;
                     },
                 }
                 self.mailbox.close();
-                debug!(term, "not leading any more");
+                debug!(term, "lost leadership");
                 self.env.witness(&Observation::StopsLeading);
+                if restart.is_some() {
+                    continue;
+                }
             }
             if metrics.changed().await.is_err() {
                 return End::Told;
@@ -135,7 +139,7 @@ impl<P: Platform> Leadership<P> {
                 quorum_lasts(&now)
             };
             if left.is_zero() {
-                debug!(term, "no quorum of managers answers");
+                debug!(term, "no response from a quorum of managers");
                 return;
             }
             // Nothing changes while nobody answers.

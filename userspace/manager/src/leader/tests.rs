@@ -11,18 +11,18 @@ use shoal_transport::Credentials;
 use tokio::sync::{mpsc, oneshot};
 
 use super::*;
-use crate::address_book::AddressBook;
 use crate::config::Timings;
+use crate::consensus::address_book::AddressBook;
+use crate::consensus::links::Links;
+use crate::consensus::network::Network as RaftNetwork;
+use crate::consensus::state_machine::StateMachine;
+use crate::consensus::types::Identity;
+use crate::consensus::types::Peer;
 use crate::founding::{Founding, NewCluster};
-use crate::identity::{self, LOG};
-use crate::links::Links;
-use crate::log_store::LogStore;
-use crate::network::Network as RaftNetwork;
 use crate::platform::wall;
-use crate::state_machine::StateMachine;
-use crate::types::Identity;
-use crate::types::Peer;
-use crate::vault::Vault;
+use crate::storage::identity::{self, LOG};
+use crate::storage::log_store::LogStore;
+use crate::storage::vault::Vault;
 
 /// More than one step takes.
 const NODES: usize = TAKEN + 100;
@@ -104,7 +104,7 @@ impl Alone {
         let (reply, answer) = oneshot::channel();
         let write = Write { write: Some(write::Write::Join(request(number, &self.token))) };
         let write = Box::new(write);
-        self.mailbox.send(Command::Write { write, reply }).unwrap();
+        self.mailbox.send(Command::Write { write, user: String::new(), reply }).unwrap();
         answer.await.unwrap().unwrap();
     }
 
@@ -202,7 +202,12 @@ fn time_goes_on_after_a_leader_whose_clock_was_ahead() {
     let ahead = wall() + Duration::from_secs(3_600);
     let mut store = Store::default();
     let network = Network { id: "n".into(), ..Network::default() };
-    store.apply(1, &Batch { changes: vec![network.put()], now_ns: ahead.nanos() }).unwrap();
+    store
+        .apply(
+            1,
+            &Batch { changes: vec![network.put()], now_ns: ahead.nanos(), ..Batch::default() },
+        )
+        .unwrap();
     assert!(Clock::start(&store, &Clocks::new(Env::default())).now() >= ahead);
 }
 

@@ -61,7 +61,11 @@ struct OverLocalSocket(Caller);
 /// Marks every request on the local socket as this node's own.
 pub fn local(node_id: String) -> impl FnMut(Request<()>) -> Result<Request<()>, Status> + Clone {
     move |mut request| {
-        let caller = Caller { node_id: node_id.clone(), role: NodeRole::Manager.into() };
+        let caller = Caller {
+            node_id: node_id.clone(),
+            role: NodeRole::Manager.into(),
+            user: String::new(),
+        };
         request.extensions_mut().insert(OverLocalSocket(caller));
         Ok(request)
     }
@@ -261,7 +265,7 @@ pub fn still_manager(store: &Store, caller: &Caller) -> Result<(), Status> {
 }
 
 fn caller(identity: Identity) -> Caller {
-    Caller { node_id: identity.node_id, role: identity.role.into() }
+    Caller { node_id: identity.node_id, role: identity.role.into(), user: String::new() }
 }
 
 /// The certificate's words; the handshake has checked that a root of ours stands behind them.
@@ -362,7 +366,7 @@ mod tests {
         let nodes = [node("a", manager(1)), node("b", manager(5)), node("w", None)];
         let changes = nodes.into_iter().map(Node::put).chain([cluster.put()]).collect();
         let mut store = Store::default();
-        store.apply(1, &Batch { changes, now_ns: 1 }).unwrap();
+        store.apply(1, &Batch { changes, now_ns: 1, ..Batch::default() }).unwrap();
         store
     }
 
@@ -394,7 +398,8 @@ mod tests {
     fn a_stream_ends_for_one_that_was_removed_or_demoted_and_for_nobody_else() {
         let store = store();
         let is = |id: &str| {
-            let caller = Caller { node_id: id.into(), role: NodeRole::Manager.into() };
+            let caller =
+                Caller { node_id: id.into(), role: NodeRole::Manager.into(), user: String::new() };
             still_manager(&store, &caller).map_err(|status| status.code())
         };
         assert_eq!(is("a"), Ok(()));

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_api::control_server::Control;
+use shoal_api::events::User;
 use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
 use shoal_api::{
@@ -37,7 +38,12 @@ pub struct ControlRpc(pub Arc<Shared>);
 
 impl ControlRpc {
     async fn write<T: Sync>(&self, request: Request<T>, kind: fn(T) -> Kind) -> Result<Of, Status> {
-        let caller = caller::manager(&self.0, &request).await?;
+        let mut caller = caller::manager(&self.0, &request).await?;
+        if let Some(User(name)) = request.extensions().get() {
+            let store = self.0.view.store();
+            let node = store.node(&caller.node_id).map_or(&*caller.node_id, |it| it.hostname());
+            caller.user = format!("{name}@{node}");
+        }
         let write = kind(request.into_inner());
         // An older leader would drop new options. This manager's store may lag behind an upgrade.
         let check = || check_features(&self.0.view.store(), &write, shoal_api::Node::is_manager);
@@ -464,10 +470,14 @@ impl Control for ControlRpc {
 
 /// The tasks of all services and nodes that are named, each once; all where none is.
 fn tasks_of(store: &Store, request: &ListTasksRequest) -> Vec<Arc<Task>> {
+    // Those that attach containers of users run nothing.
+    let is_shown = |task: &&Arc<Task>| {
+        task.attached_container().is_none() && (request.with_forwarders || !task.is_forwarder())
+    };
     if request.service_ids.is_empty() && request.node_ids.is_empty() {
         return store.tasks().filter(is_shown).cloned().collect();
     }
-    let services = request.service_ids.iter().flat_map(|id| store.tasks_of_service(id));
+    let services = request.service_ids.iter().flat_map(|id| store.tasks_and_forwarders(id));
     let nodes = request.node_ids.iter().flat_map(|id| store.tasks_of_node(id));
     let tasks: BTreeMap<_, _> = services
         .chain(nodes)
@@ -475,9 +485,4 @@ fn tasks_of(store: &Store, request: &ListTasksRequest) -> Vec<Arc<Task>> {
         .map(|task| (task.id.clone(), task.clone()))
         .collect();
     tasks.into_values().collect()
-}
-
-/// Those that attach containers of users run nothing.
-fn is_shown(task: &&Arc<Task>) -> bool {
-    task.attached_container().is_none()
 }

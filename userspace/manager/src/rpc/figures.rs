@@ -15,8 +15,8 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 use super::Shared;
+use crate::consensus::members;
 use crate::leader::Command;
-use crate::members;
 use crate::platform::wall;
 
 /// Takes a node's sample, as the leader.

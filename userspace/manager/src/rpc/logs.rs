@@ -22,8 +22,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::to_leader::{BrokerRoute, broker_route};
 use super::{Shared, caller, quota, status};
-use crate::listeners::Wanted;
-use crate::log_broker::{self, Listening};
+use crate::brokers::listeners::Wanted;
+use crate::brokers::log_broker::{self, Listening};
 
 /// Between two looks at the store for new tasks: a busy cluster changes hundreds of times a second,
 /// and each look goes through the service's tasks.
@@ -130,7 +130,9 @@ impl LogBroker for LogsRpc {
         let taken = quota::taken(&request);
         let mut pieces = request.into_inner();
         let Some(mut piece) = pieces.message().await? else {
-            return Err(Status::invalid_argument("a publication names its subscription first"));
+            return Err(Status::invalid_argument(
+                "the first message must identify the subscription",
+            ));
         };
         let publishing = self.0.logs.publish(&piece.subscription_id, &node_id);
         let publishing = publishing.ok_or_else(log_broker::nobody_reads)?;

@@ -36,15 +36,15 @@ use tonic::Status;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::address_book::AddressBook;
+use crate::brokers::log_broker::LogBroker;
+use crate::brokers::proxy_broker::ProxyBroker;
+use crate::consensus::address_book::AddressBook;
+use crate::consensus::links::Links;
+use crate::consensus::network::MAX_MESSAGE;
+use crate::consensus::state_machine::Raft;
+use crate::consensus::state_machine::View;
+use crate::consensus::timing::AdaptiveTiming;
 use crate::leader::{LastHeard, Mailbox};
-use crate::links::Links;
-use crate::log_broker::LogBroker;
-use crate::network::MAX_MESSAGE;
-use crate::proxy_broker::ProxyBroker;
-use crate::state_machine::Raft;
-use crate::state_machine::View;
-use crate::timing::AdaptiveTiming;
 
 /// Longest request for a certificate: a few kilobytes are usual, and anybody may send one.
 const MAX_JOIN: usize = 64 << 10;
@@ -102,7 +102,11 @@ pub fn leader_addr(shared: &Shared) -> Option<String> {
 
 /// A write of this manager in its own name.
 pub async fn write(shared: &Shared, kind: write::Write) -> Result<WriteResult, Status> {
-    let caller = Caller { node_id: shared.node_id.clone(), role: NodeRole::Manager.into() };
+    let caller = Caller {
+        node_id: shared.node_id.clone(),
+        role: NodeRole::Manager.into(),
+        user: String::new(),
+    };
     to_leader::write(shared, caller, Write { write: Some(kind) }).await
 }
 

@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::to_leader::{BrokerRoute, broker_route};
 use super::{Shared, caller, quota, status};
-use crate::proxy_broker::Pieces;
+use crate::brokers::proxy_broker::Pieces;
 
 /// Both services.
 #[derive(Clone)]
@@ -26,7 +26,9 @@ pub struct ProxyRpc(pub Arc<Shared>);
 /// Its first message, and all of them.
 async fn begun(mut pieces: Streaming<ProxyPiece>) -> Result<(ProxyPiece, Pieces), Status> {
     let Some(first) = pieces.message().await? else {
-        return Err(Status::invalid_argument("a connection names its other end first"));
+        return Err(Status::invalid_argument(
+            "the first message must identify the connection's peer",
+        ));
     };
     let all = stream::once(std::future::ready(Ok(first.clone()))).chain(pieces);
     Ok((first, all.boxed()))

@@ -19,9 +19,12 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::caller::{self, RaftPeer};
 use super::{Shared, status};
+use crate::consensus::types;
+use crate::consensus::types::{
+    ENCODING, Snapshot, SnapshotMeta, TypeConfig, Vote, from_message, to_message,
+};
 use crate::platform::wall;
-use crate::types::{ENCODING, Snapshot, SnapshotMeta, TypeConfig, Vote, from_message, to_message};
-use crate::{snapshot, types};
+use crate::storage::snapshot;
 
 /// Snapshots that are taken in at once: the leader's, and one of a leader before it whose end was
 /// not noticed. More would only take memory.
@@ -114,7 +117,9 @@ impl Raft for RaftRpc {
         let mut bytes = Vec::new();
         while let Some(piece) = next(&mut messages).await? {
             if piece.version != ENCODING {
-                return Err(status::bad_message(&types::invalid("a piece of another encoding")));
+                return Err(status::bad_message(&types::invalid(
+                    "a chunk with an unexpected encoding",
+                )));
             }
             // It may be removed meanwhile.
             self.check(&peer, &vote)?;
@@ -126,7 +131,9 @@ impl Raft for RaftRpc {
         // What was damaged on the way must not reach Raft: it would end this manager.
         let (whole, _) = snapshot::decode(&bytes).map_err(|e| status::bad_message(&e))?;
         if whole != meta {
-            return Err(status::bad_message(&types::invalid("another snapshot than announced")));
+            return Err(status::bad_message(&types::invalid(
+                "a snapshot that does not match its header",
+            )));
         }
         let snapshot = Snapshot { meta, snapshot: Arc::new(bytes) };
         answer(self.0.raft.install_full_snapshot(vote, snapshot).await)

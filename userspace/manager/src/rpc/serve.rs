@@ -70,7 +70,11 @@ pub async fn write(
     }
     let Prepared { write, wanted } = prepare(&store, write, now())?;
     let (reply, answer) = oneshot::channel();
-    shared.mailbox.send(Command::Write { write: Box::new(write), reply })?;
+    shared.mailbox.send(Command::Write {
+        write: Box::new(write),
+        user: caller.user.clone(),
+        reply,
+    })?;
     let result = match answer.await {
         Ok(Ok(result)) => result,
         Ok(Err(refusal)) => return Err(Unserved::Refused(status::refused(&refusal))),

@@ -3,7 +3,7 @@
 use std::error::Error as _;
 use std::io;
 
-use shoal_api::REMOVED_NODE;
+use shoal_api::{ErrorReason, REMOVED_NODE};
 use shoal_control::{Refusal, RefusalKind};
 use shoal_identity::CsrError;
 use shoal_identity::ca::CaError;
@@ -11,7 +11,7 @@ use shoal_transport::Stale;
 use tonic::{Code, Status};
 
 use crate::events::TooOld;
-use crate::size::TooLarge;
+use crate::storage::size::TooLarge;
 
 /// Where the leader is, in the metadata of a follower's refusal. Empty when nobody leads.
 pub const LEADER: &str = "shoal-leader";
@@ -30,7 +30,7 @@ pub fn refused(refusal: &Refusal) -> Status {
         RefusalKind::Unimplemented => Code::Unimplemented,
         RefusalKind::PermissionDenied => Code::PermissionDenied,
     };
-    let status = Status::new(code, refusal.to_string());
+    let status = refusal.reason().tag(Status::new(code, refusal.to_string()));
     match refusal {
         Refusal::Removed { id } => naming(status, id),
         _ => status,
@@ -39,12 +39,12 @@ pub fn refused(refusal: &Refusal) -> Status {
 
 /// There is no leader, or none with a quorum behind it.
 pub fn no_leader() -> Status {
-    Status::unavailable(NO_LEADER)
+    ErrorReason::NoQuorum.tag(Status::unavailable(NO_LEADER))
 }
 
 /// The leader's release does not have the call.
 pub fn old_leader() -> Status {
-    Status::failed_precondition("the leader runs a release without live figures: upgrade it")
+    Status::failed_precondition("the leader runs a release without live metrics: upgrade it")
 }
 
 /// This manager's disk takes no writes.
@@ -55,26 +55,26 @@ pub fn disk(trouble: &str) -> Status {
 /// The leader was lost after it had taken the write.
 pub fn unknown_outcome() -> Status {
     Status::unavailable(
-        "the leader was lost during the write; look whether it took effect before trying again",
+        "the leader was lost during the write; check whether it was applied before trying again",
     )
 }
 
 /// The leader took the write and no quorum has stored it in time.
 pub fn unconfirmed() -> Status {
     Status::unavailable(
-        "the write was not confirmed in time, too few managers may be online; look whether it \
-         took effect before trying again",
+        "the write was not confirmed in time, too few managers may be online; check whether it \
+         was applied before trying again",
     )
 }
 
 /// Ask there.
 pub fn not_leader(leader: &str) -> Status {
-    let text = if leader.is_empty() {
-        NO_LEADER.to_owned()
-    } else {
-        format!("this manager does not lead; the leader is at {leader}")
+    let mut status = match leader {
+        "" => ErrorReason::NoQuorum.error(NO_LEADER).into(),
+        _ => Status::failed_precondition(format!(
+            "this manager is not the leader, which is at {leader}"
+        )),
     };
-    let mut status = Status::failed_precondition(text);
     if let Ok(leader) = leader.parse() {
         status.metadata_mut().insert(LEADER, leader);
     }
@@ -116,25 +116,27 @@ pub fn too_large(reason: &TooLarge) -> Status {
 /// A node has as many calls of a method open as it may.
 pub fn too_many_calls(node_id: &str, path: &str, most: usize) -> Status {
     Status::resource_exhausted(format!(
-        "node {node_id} has {most} calls of {path} open, the most that it may have: try again later"
+        "node {node_id} has {most} concurrent {path} calls, which is the limit: try again later"
     ))
 }
 
 /// A node's request is larger than an agent's ever is.
 pub fn request_too_large(path: &str, most: usize) -> Status {
-    Status::out_of_range(format!("a request of {path} may have {most} bytes at most"))
+    Status::out_of_range(format!("a {path} request must be at most {most} bytes"))
 }
 
 /// A node's streams hold as many bytes as they may.
 pub fn buffers_full(node_id: &str, path: &str, most: usize) -> Status {
     Status::resource_exhausted(format!(
-        "the streams of {path} of node {node_id} take {most} bytes, the most that they may"
+        "the {path} streams of node {node_id} buffer {most} bytes, which is the limit"
     ))
 }
 
 /// A node's report is longer than an agent's ever is.
 pub fn too_many_statuses(count: usize, most: usize) -> Status {
-    Status::out_of_range(format!("a report has {count} statuses, the most is {most}"))
+    Status::out_of_range(format!(
+        "a report has {count} statuses, which exceeds the limit of {most}"
+    ))
 }
 
 /// Nothing is served at this path: another release's method, most often.
@@ -144,7 +146,7 @@ pub fn no_method(path: &str) -> Status {
 
 /// A kind of objects that this release does not know.
 pub fn unknown_kind(number: i32) -> Status {
-    Status::invalid_argument(format!("unknown kind of objects: {number}"))
+    Status::invalid_argument(format!("unknown object kind: {number}"))
 }
 
 /// A peer's message cannot be understood.
@@ -159,7 +161,7 @@ pub fn another_manager(wanted: u64, own: u64) -> Status {
 
 /// A message or certificate of another cluster.
 pub fn another_cluster(sender: &str, own: &str) -> Status {
-    Status::permission_denied(format!("this manager is of cluster {own}, not {sender}"))
+    Status::permission_denied(format!("this manager belongs to cluster {own}, not {sender}"))
 }
 
 /// All but the first certificate needs one.
@@ -223,7 +225,9 @@ pub fn wants_new_connection(status: &Status) -> bool {
 
 /// A node's id belongs to its key.
 pub fn another_key(wanted: &str, own: &str) -> Status {
-    Status::permission_denied(format!("the key in the request is of node {own}, not of {wanted}"))
+    Status::permission_denied(format!(
+        "the key in the request belongs to node {own}, not to {wanted}"
+    ))
 }
 
 /// Not a request for a certificate.
@@ -246,12 +250,12 @@ pub fn no_signature(reason: &dyn std::error::Error) -> Status {
 
 /// More than one manager takes in at a time.
 pub fn busy(what: &str) -> Status {
-    Status::resource_exhausted(format!("this manager takes in no more {what} now"))
+    Status::resource_exhausted(format!("this manager is overloaded, and rejects further {what}"))
 }
 
 /// A stream that does not go on.
 pub fn stalled(what: &str) -> Status {
-    Status::deadline_exceeded(format!("{what} did not go on"))
+    Status::deadline_exceeded(format!("{what} has stalled"))
 }
 
 /// The Raft node has stopped.
@@ -261,5 +265,5 @@ pub fn stopped(reason: impl std::fmt::Display) -> Status {
 
 /// The answer is not one to the question.
 pub fn unexpected() -> Status {
-    Status::internal("the leader gave an answer of another kind")
+    Status::internal("the leader sent an unexpected response type")
 }

@@ -23,8 +23,8 @@ use tonic::{Code, Status};
 
 use super::serve::{self, Unserved};
 use super::{Shared, figures, status};
+use crate::consensus::{members, network};
 use crate::leader::Command;
-use crate::{members, network};
 
 /// Between two looks for a leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

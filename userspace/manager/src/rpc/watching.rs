@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::{caller, status};
-use crate::events::Committed;
-use crate::state_machine::View;
+use crate::consensus::state_machine::View;
+use crate::events::{Committed, Origin};
 
 /// The stream.
 pub type Watch = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
@@ -86,7 +86,7 @@ pub fn from(
 impl Watcher {
     async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         loop {
-            if let Some(Committed { index, at_ns, events, .. }) = self.ready.pop_front() {
+            if let Some(Committed { index, origin, events, .. }) = self.ready.pop_front() {
                 self.after = index;
                 let events: Vec<_> =
                     events.iter().filter(|written| self.is_wanted(written)).collect();
@@ -97,7 +97,8 @@ impl Watcher {
                 self.silent = 0;
                 (self.connection)()?;
                 caller::still_manager(&self.view.store(), &self.caller)?;
-                let events = events.into_iter().map(|written| self.event(written, at_ns)).collect();
+                let events =
+                    events.into_iter().map(|written| self.event(written, &origin)).collect();
                 return Ok(Some(WatchResponse { index, events }));
             }
             self.applied.borrow_and_update();
@@ -114,10 +115,12 @@ impl Watcher {
         self.kinds.is_empty() || kind.is_some_and(|kind| self.kinds.contains(&kind))
     }
 
-    fn event(&self, written: &Written, at_ns: u64) -> Event {
-        let event = dated(written.event(), at_ns);
+    fn event(&self, written: &Written, origin: &Origin) -> Event {
+        let event = dated(written.event(), origin.at_ns);
+        let user = event.object.as_ref().and_then(|it| origin.users.get(it.id()));
+        let user = user.cloned().unwrap_or_default();
         let old = event.old.filter(|_| self.include_old).map(Object::redacted);
-        Event { object: event.object.map(Object::redacted), old, ..event }
+        Event { object: event.object.map(Object::redacted), old, user, ..event }
     }
 }
 
@@ -144,6 +147,7 @@ mod tests {
         let meta = |updated_at_ns| Meta { version: 4, created_at_ns: 1, updated_at_ns };
         let service = Service { meta: Some(meta(2)), ..Service::default() };
         let event = |action: EventAction| Event {
+            user: String::new(),
             action: action.into(),
             object: Some(service.clone().into()),
             old: None,

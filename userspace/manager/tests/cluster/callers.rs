@@ -272,7 +272,8 @@ async fn the_leader_looks_again_at_whose_write_it_is() {
     let worker = cluster.worker(8).await;
     let forward = |node_id: &str, kind: write::Write| {
         let mut client = LeaderClient::new(follower.member.channel(leader));
-        let caller = Caller { node_id: node_id.into(), role: NodeRole::Manager.into() };
+        let caller =
+            Caller { node_id: node_id.into(), role: NodeRole::Manager.into(), user: String::new() };
         let write = Write { write: Some(kind) };
         async move {
             let request = ForwardRequest { caller: Some(caller), write: Some(write) };
@@ -352,7 +353,7 @@ async fn an_open_connection_ends_with_its_certificate() {
     let csr = csr::request(&worker.key);
     let refused = ca.renew(RenewRequest { csr }).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
-    assert!(refused.message().contains("was given a newer certificate"), "{refused}");
+    assert!(refused.message().contains("a newer one was issued"), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -147,7 +147,7 @@ async fn without_a_majority_every_call_says_so_and_it_passes_when_there_is_one_a
         assert_eq!(write.code(), Code::Unavailable);
         if left == leader {
             // It had taken the write.
-            assert!(write.message().contains("look whether it took effect"), "{write}");
+            assert!(write.message().contains("check whether it was applied"), "{write}");
         }
         assert!(took < Duration::from_secs(10), "{took:?}");
         for host in killed {

@@ -124,7 +124,7 @@ async fn a_watch_of_one_kind_shows_its_objects_before_and_after() {
     }
     let refused = watch(wishes(99, false)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    assert_eq!(refused.message(), "unknown kind of objects: 99");
+    assert_eq!(refused.message(), "unknown object kind: 99");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -193,7 +193,7 @@ async fn objects_are_found_by_what_users_call_them() {
     assert_eq!(find(Kind::Task, &[&name]).await, std::slice::from_ref(&task.id));
     let request = FindRequest { kind: 99, words: Vec::new() };
     let refused = host.control().find(request).await.unwrap_err();
-    assert_eq!(refused.message(), "unknown kind of objects: 99");
+    assert_eq!(refused.message(), "unknown object kind: 99");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,7 @@ async fn a_message_for_another_manager_or_cluster_is_not_answered() {
     let cluster_id = cluster.hosts[0].manager().cluster_id().unwrap();
     let mut client = RaftClient::new(cluster.hosts[0].channel());
     // The payload of neither is looked at: a right one would change who votes for whom.
-    let another = format!("this manager is of cluster {cluster_id}, not other");
+    let another = format!("this manager belongs to cluster {cluster_id}, not other");
     for (to, cluster_id, code, expected) in [
         (2, cluster_id, Code::FailedPrecondition, "this is manager 1, not 2".to_owned()),
         (1, "other".into(), Code::PermissionDenied, another),

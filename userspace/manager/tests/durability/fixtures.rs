@@ -86,7 +86,10 @@ async fn create_additions(host: &Host, name: &str) {
     let address = AddressSpec { name: "front".into(), ips, ..AddressSpec::default() };
     control.create_address(CreateAddressRequest { spec: Some(address) }).await.unwrap();
     let add = vec!["203.0.113.7".into(), "2001:db8::/32".into()];
-    control.update_deny_list(UpdateDenyListRequest { add, remove: Vec::new() }).await.unwrap();
+    control
+        .update_deny_list(UpdateDenyListRequest { list: String::new(), add, remove: Vec::new() })
+        .await
+        .unwrap();
     let options = [("encrypted".into(), String::new())].into();
     let network = NetworkSpec { name: "private".into(), options, ..NetworkSpec::default() };
     control.create_network(CreateNetworkRequest { spec: Some(network) }).await.unwrap();

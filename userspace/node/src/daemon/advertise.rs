@@ -42,7 +42,7 @@ pub enum AddressError {
     },
     /// It is another machine's, or nobody's.
     #[error(
-        "{address} is not an address of this machine ({}): give one that is, or an interface",
+        "{address} is not an address of this machine ({}): specify a local address or an interface",
         if found.is_empty() { "it has none".to_owned() } else { found.join(", ") }
     )]
     NotHere {
@@ -52,7 +52,7 @@ pub enum AddressError {
         found: Vec<String>,
     },
     /// `0.0.0.0` cannot be reached.
-    #[error("{address} cannot be advertised: give the address that others reach this node at")]
+    #[error("{address} cannot be advertised: specify an address that other nodes can reach")]
     Unspecified {
         /// As given.
         address: IpAddr,
@@ -522,16 +522,14 @@ mod tests {
             Some("0.0.0.0"),
             ANY,
             &[],
-            Err("0.0.0.0 cannot be advertised: give the address that others reach this node at"),
+            Err("0.0.0.0 cannot be advertised: specify an address that other nodes can reach"),
         );
         check(
             Some("10.9.9.9"),
             ANY,
             &[("lo", "127.0.0.1"), ("eth0", "10.0.0.1")],
-            Err(
-                "10.9.9.9 is not an address of this machine (10.0.0.1 on eth0): give one that is, \
-                 or an interface",
-            ),
+            Err("10.9.9.9 is not an address of this machine (10.0.0.1 on eth0): specify a local \
+                 address or an interface"),
         );
         let advertised = "10.0.0.1:2377".parse().unwrap();
         let data_path = |wanted: &str| {

@@ -39,14 +39,14 @@ pub enum CertificateError {
         source: VaultError,
     },
     /// A worker has no vault.
-    #[error("{} is a manager's and sealed: the state directory was changed by hand", path.display())]
+    #[error("{} is a manager's encrypted key: the state directory was modified manually", path.display())]
     Sealed {
         /// The key's file.
         path: PathBuf,
     },
     /// A file is missing, damaged, or of another node.
     #[error(
-        "{} {reason}: bring the state directory back from a backup, or remove all of it except \
+        "{} {reason}: restore the state directory from a backup, or remove all of it except \
          `volumes` and join again",
         path.display()
     )]
@@ -98,7 +98,7 @@ impl Certificates {
     /// It is missing or damaged.
     pub fn load_key(&self) -> Result<Key, CertificateError> {
         let text = self.read_keys(None)?;
-        Key::from_pem(&text).map_err(|error| self.damaged(KEY, format!("is damaged ({error})")))
+        Key::from_pem(&text).map_err(|error| self.damaged(KEY, format!("is corrupt ({error})")))
     }
 
     /// Keeps a certificate with its key, in the place of an earlier pair.
@@ -141,11 +141,11 @@ impl Certificates {
     pub fn load(&self, vault: Option<&Vault>) -> Result<NodeIdentity, CertificateError> {
         let (chain_pem, roots_pem) = (self.read(CHAIN)?, self.read(ROOTS)?);
         let own = Certificate::from_pem(&chain_pem)
-            .map_err(|error| self.damaged(CHAIN, format!("is damaged ({error})")))?;
+            .map_err(|error| self.damaged(CHAIN, format!("is corrupt ({error})")))?;
         let text = self.read_keys(vault)?;
         let keys = text.split_inclusive(END).filter_map(|pem| Key::from_pem(pem.trim_start()).ok());
         let key = { keys }.find(|key| key.public_der() == own.public_der);
-        let key = key.ok_or_else(|| self.damaged(KEY, "holds no key of node.pem".into()))?;
+        let key = key.ok_or_else(|| self.damaged(KEY, "contains no key of node.pem".into()))?;
         Ok(NodeIdentity { chain_pem, roots_pem, key })
     }
 
@@ -164,11 +164,9 @@ impl Certificates {
 
     fn make(&self) -> Result<(), StateError> {
         let mut builder = std::fs::DirBuilder::new();
-        builder
-            .recursive(true)
-            .mode(0o700)
-            .create(&self.directory)
-            .map_err(|source| StateError::Io { what: "make", path: self.directory.clone(), source })
+        builder.recursive(true).mode(0o700).create(&self.directory).map_err(|source| {
+            StateError::Io { what: "create", path: self.directory.clone(), source }
+        })
     }
 
     fn damaged(&self, name: &str, reason: String) -> CertificateError {
@@ -183,7 +181,7 @@ impl Certificates {
                 Err(self.damaged(name, "is missing".into()))
             }
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                Err(self.damaged(name, "is damaged (not PEM)".into()))
+                Err(self.damaged(name, "is corrupt (not PEM)".into()))
             }
             Err(source) => Err(StateError::Io { what: "read", path, source }.into()),
         }
@@ -212,7 +210,7 @@ impl Certificates {
         };
         match std::str::from_utf8(&plain) {
             Ok(text) => Ok(Zeroizing::new(text.to_owned())),
-            Err(_) => Err(self.damaged(KEY, "is damaged (not PEM)".into())),
+            Err(_) => Err(self.damaged(KEY, "is corrupt (not PEM)".into())),
         }
     }
 
@@ -307,7 +305,7 @@ mod tests {
         assert_eq!(inode(), before, "each start would write, on a full disk, too");
         check(&certificates, Some(&vault), &old);
         let refused = certificates.load(None).err().map(|error| error.to_string()).unwrap();
-        assert!(refused.contains("is a manager's and sealed"), "{refused}");
+        assert!(refused.contains("is a manager's encrypted key"), "{refused}");
         certificates.save(&new, Some(&vault)).unwrap();
         assert!(is_sealed(&certificates));
         check(&certificates, Some(&vault), &new);
@@ -326,9 +324,9 @@ mod tests {
         assert!(error(&certificates).contains("node.pem is missing"));
         certificates.save(&held(1), None).unwrap();
         certificates.save_key(&Key::from_seed(&[5; 32])).unwrap();
-        assert!(error(&certificates).contains("node.key holds no key of node.pem"));
+        assert!(error(&certificates).contains("node.key contains no key of node.pem"));
         std::fs::write(certificates.path(CHAIN), "nonsense").unwrap();
-        assert!(error(&certificates).contains("node.pem is damaged"));
+        assert!(error(&certificates).contains("node.pem is corrupt"));
     }
 
     #[test]

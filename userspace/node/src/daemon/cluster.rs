@@ -210,10 +210,10 @@ impl Cluster {
     /// The state is damaged, or the machine lacks what a member needs.
     pub async fn resume(&self) -> anyhow::Result<()> {
         let Some(record) = self.0.state.load()? else { return Ok(()) };
-        info!("this host goes on as {} {}", role(record.role).word(), record.node_id);
+        info!("resuming as {} {}", role(record.role).word(), record.node_id);
         match record.phase {
             Phase::Founding | Phase::Leaving => {
-                warn!("the daemon ended while it founded or left a cluster: nothing stays");
+                warn!("the daemon stopped during init or leave; removing the incomplete state");
                 self.remember(&record);
                 self.take_back().await;
                 Ok(())
@@ -279,7 +279,7 @@ impl Cluster {
     /// that takes longer.
     async fn change(&self) -> anyhow::Result<MutexGuard<'_, ()>> {
         let changing = tokio::time::timeout(BUSY_TIMEOUT, self.0.changing.lock()).await;
-        changing.ok().context("another change of this node's membership is under way")
+        changing.ok().context("another change of this node's membership is in progress")
     }
 
     /// Undoes an init or join that failed: this node is in no cluster again.
@@ -289,7 +289,7 @@ impl Cluster {
         if let Some(record) = record
             && let Err(error) = self.forget(record).await
         {
-            warn!(error = sentence(&error), "something stays of a membership that is over");
+            warn!(error = sentence(&error), "failed to clean up the previous cluster's state");
         }
     }
 
@@ -332,7 +332,7 @@ impl Cluster {
 
     async fn unload(&self, record: &Record) {
         if let Err(error) = shoal_dataplane::unload(&self.options(record)).await {
-            warn!(%error, "the data plane of a membership that is over stays");
+            warn!(%error, "failed to remove the previous cluster's data plane");
         }
     }
 
@@ -356,8 +356,8 @@ impl Cluster {
         let mut seen = self.seen();
         if seen.trouble != trouble {
             match &trouble {
-                Some(reason) => warn!(reason, "this node is in trouble"),
-                None => info!("this node is well again"),
+                Some(reason) => warn!(reason, "node entered the error state"),
+                None => info!("node recovered"),
             }
             seen.trouble = trouble;
         }

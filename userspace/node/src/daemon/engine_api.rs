@@ -13,7 +13,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
 use shoal_agent::TunnelHandler;
-use shoal_engine_api::{Access, ForOthers};
+use shoal_engine_api::{Access, ForOthers, ForTls};
 use shoal_loops::{End, supervise};
 use shoal_shim::exec::{Exec, Streams};
 use tokio::task::JoinHandle;
@@ -47,19 +47,22 @@ impl EngineApi {
     /// Somebody answers there, there is no such group, or the system refuses.
     pub fn bind(config: &Config) -> anyhow::Result<Option<Self>> {
         let Some(path) = &config.api_socket else {
-            ensure!(config.api_addr.is_none(), "--api-addr needs --api-socket, where it leads to");
+            ensure!(config.api_addr.is_none(), "--api-addr requires --api-socket");
             return Ok(None);
         };
         // Daemons look for an engine there, and would find themselves.
         ensure!(
             whole(path) != whole(&config.docker_socket),
-            "--api-socket and --docker-socket are both {}: set another for one of them",
+            "--api-socket and --docker-socket are both {}: use different paths",
             path.display()
         );
         let group = config.api_group.as_deref().map(group).transpose()?;
         let socket = match LocalSocket::bind(path) {
             Err(DoorError::SocketTaken { path }) => {
-                bail!("somebody answers at unix://{}: set another --api-socket", path.display())
+                bail!(
+                    "another process listens at unix://{}: set another --api-socket",
+                    path.display()
+                )
             }
             Err(DoorError::NotASocket { path }) => bail!(
                 "{} exists and is not a socket: remove it or set another --api-socket",
@@ -68,11 +71,11 @@ impl EngineApi {
             bound => bound?,
         };
         if let Some(group) = group {
-            chown(path, None, Some(group)).with_context(|| shown("give a group", path))?;
+            chown(path, None, Some(group)).with_context(|| shown("assign a group", path))?;
         }
         task_sockets::remount(path.clone());
         let engine = config.docker_socket.clone();
-        let remote = config.api_addr.map(|addr| Remote::bind(addr, &config.api_tls, path));
+        let remote = config.api_addr.map(|addr| Remote::bind(addr, &config.api_tls));
         Ok(Some(Self { socket, engine, remote: remote.transpose()? }))
     }
 
@@ -82,7 +85,9 @@ impl EngineApi {
     pub fn serve(self, services: Routes) -> Serving {
         let listener = self.socket.listener();
         let engine = self.engine;
-        info!(socket = %self.socket.path().display(), "answers clients of the Docker Engine API");
+        let api = || ForTls::new(services.clone(), engine.clone(), Arc::new(enter));
+        let remote = self.remote.map(|remote| supervise("engine-api-remote", remote.serve(api())));
+        info!(socket = %self.socket.path().display(), "serving the Docker Engine API");
         let serving = async move {
             match listener {
                 Ok(listener) => {
@@ -92,7 +97,6 @@ impl EngineApi {
                 Err(error) => End::Failed(error.to_string()),
             }
         };
-        let remote = self.remote.map(|remote| supervise("engine-api-remote", remote.serve()));
         let serving = std::iter::once(tokio::spawn(supervise("engine-api", serving)));
         let serving = serving.chain(remote.map(tokio::spawn)).collect();
         Serving { _socket: self.socket, serving }

@@ -26,7 +26,9 @@ pub async fn resolve(text: &str) -> anyhow::Result<String> {
         Ok(Ok(found)) => found.map(|it| it.ip()).collect(),
         // That error lists the host's interfaces.
         _ if !name.contains('.') && text.parse::<Advertise>().is_ok() => return Ok(text.to_owned()),
-        _ => bail!("{name} is no interface and does not resolve: advertise an IP address instead"),
+        _ => bail!(
+            "{name} is not an interface and does not resolve: advertise an IP address instead"
+        ),
     };
     // Debian and Ubuntu resolve their own name to 127.0.1.1.
     found.retain(|ip| advertise::is_routable(*ip));

@@ -4,10 +4,10 @@ use std::time::{Duration, SystemTime};
 
 use shoal_api::images_server::Images as Service;
 use shoal_api::{
-    GetImageRequest, GetImageResponse, Image, LayerProgress, LayerStage, ListImagesRequest,
-    ListImagesResponse, LoadImagesPiece, LoadImagesResponse, LoadedImage, Platform,
-    PruneImagesRequest, PruneImagesResponse, PullImageRequest, PullProgress, Reference,
-    RemoveImageRequest, RemoveImageResponse, ResolveImageRequest, ResolveImageResponse,
+    CheckLoginRequest, CheckLoginResponse, GetImageRequest, GetImageResponse, Image, LayerProgress,
+    LayerStage, ListImagesRequest, ListImagesResponse, LoadImagesPiece, LoadImagesResponse,
+    LoadedImage, Platform, PruneImagesRequest, PruneImagesResponse, PullImageRequest, PullProgress,
+    Reference, RemoveImageRequest, RemoveImageResponse, ResolveImageRequest, ResolveImageResponse,
 };
 use shoal_cli::config::{Config, ImagePull};
 use shoal_images::{ImageError, Known, Login, Progress, Removed, Stage};
@@ -49,14 +49,14 @@ pub async fn tidy(images: shoal_images::Images, keep: Duration) -> End {
         let has_room = match images.tidy(SystemTime::now(), keep).await {
             Ok(has_room) => has_room,
             Err(error) => {
-                warn!(%error, "it is tried again");
+                warn!(%error, "image garbage collection failed; retrying");
                 had_room
             }
         };
         if had_room && !has_room {
             warn!(
-                "this node's disk is nearly full, and no image goes by itself any more: \
-                 `shoal image prune --all` removes all that no task uses"
+                "this node's disk is nearly full, and garbage collection can remove no more \
+                 images: `shoal image prune --all` removes all that no task uses"
             );
         }
         had_room = has_room;
@@ -75,7 +75,7 @@ impl Service for Images {
     ) -> Result<Response<ListImagesResponse>, Status> {
         let images = self.0.clone();
         let known = tokio::task::spawn_blocking(move || images.list()).await;
-        let known = known.map_err(|_| Status::internal("the daemon failed; its log says why"))?;
+        let known = known.map_err(|_| Status::internal("the daemon failed; see its log"))?;
         let known = known.map_err(|it| refusal(&it))?;
         let images = known.into_iter().map(shown).collect();
         Ok(Response::new(ListImagesResponse { images }))
@@ -112,7 +112,7 @@ impl Service for Images {
                     return;
                 }
                 if progress.changed().await.is_err() {
-                    let text = "the pull was given up; the daemon's log says why";
+                    let text = "the pull was aborted; see the daemon's log";
                     let _ = tell.send(Err(Status::internal(text))).await;
                     return;
                 }
@@ -123,6 +123,18 @@ impl Service for Images {
             }
         });
         Ok(Response::new(ReceiverStream::new(told)))
+    }
+
+    async fn check_login(
+        &self,
+        request: Request<CheckLoginRequest>,
+    ) -> Result<Response<CheckLoginResponse>, Status> {
+        let CheckLoginRequest { registry, registry_auth } = request.into_inner();
+        let registry = Reference::registry(&registry).map_err(Status::invalid_argument)?;
+        let login = Login::read(&registry_auth);
+        let login = login.ok_or_else(|| Status::invalid_argument("a username is required"))?;
+        self.0.check_login(&registry, &login).await.map_err(|it| refusal(&it))?;
+        Ok(Response::new(CheckLoginResponse {}))
     }
 
     async fn resolve(
@@ -207,9 +219,7 @@ fn told(removed: Vec<Removed>) -> RemoveImageResponse {
 /// 0 where the image does not say.
 fn created_at_ns(known: &Known) -> u64 {
     let created = known.config.created.as_deref().unwrap_or_default();
-    let created = chrono::DateTime::parse_from_rfc3339(created).ok();
-    let created = created.and_then(|created| created.timestamp_nanos_opt());
-    created.and_then(|ns| u64::try_from(ns).ok()).unwrap_or_default()
+    shoal_api::rfc3339::parse(created).unwrap_or_default()
 }
 
 fn shown(known: Known) -> Image {

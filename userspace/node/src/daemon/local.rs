@@ -7,14 +7,15 @@ use shoal_agent::{AccessError, AttachedContainers, FlowFilter, PrepareError, Tas
 use shoal_api::local_server::Local as Service;
 use shoal_api::{
     BackupPiece, BackupRequest, BypassInfo, CheckTunnelRequest, CheckTunnelResponse,
-    ConnectContainerRequest, ConnectContainerResponse, Counter, ExplainRequest, ExplainResponse,
-    FindTaskRequest, FindTaskResponse, FlowsRequest, FlowsResponse, InfoRequest, InfoResponse,
-    InitRequest, InitResponse, JoinClusterRequest, JoinClusterResponse, LeaveRequest,
-    LeaveResponse, ListOwnTasksRequest, ListOwnTasksResponse, LocalState, MetricsRequest,
-    MetricsResponse, PrepareContainerRequest, PrepareContainerResponse, ReadOwnLogsRequest,
-    RestoreRequest, RestoreResponse, SignalOwnTaskRequest, SignalOwnTaskResponse,
-    StopOwnTaskRequest, StopOwnTaskResponse, SubscribeLogsResponse, TraceEvent, TraceRequest,
-    TrafficRequest, TrafficResponse, UnlockRequest, UnlockResponse,
+    ConnectContainerRequest, ConnectContainerResponse, Counter, ErrorReason, ExplainRequest,
+    ExplainResponse, Failure, FindTaskRequest, FindTaskResponse, FlowsRequest, FlowsResponse,
+    InfoRequest, InfoResponse, InitRequest, InitResponse, JoinClusterRequest, JoinClusterResponse,
+    LeaveRequest, LeaveResponse, ListOwnTasksRequest, ListOwnTasksResponse, LocalState,
+    MetricsRequest, MetricsResponse, PrepareContainerRequest, PrepareContainerResponse,
+    ProbeManagersRequest, ProbeManagersResponse, ReadOwnLogsRequest, RestoreRequest,
+    RestoreResponse, SignalOwnTaskRequest, SignalOwnTaskResponse, StopOwnTaskRequest,
+    StopOwnTaskResponse, SubscribeLogsResponse, TraceEvent, TraceRequest, TrafficRequest,
+    TrafficResponse, UnlockRequest, UnlockResponse,
 };
 use shoal_cli::sentence::sentence;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,6 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use super::cluster::{AddressRequest, Cluster, MembershipView, availability, role};
+use super::membership::{self, AskError};
 use super::metrics::Metrics;
 use super::packets;
 use super::state::{Phase, Role};
@@ -43,7 +45,7 @@ impl Local {
     fn containers(&self) -> Result<AttachedContainers, Status> {
         let containers = self.cluster.look().attached_containers;
         containers.ok_or_else(|| {
-            Status::not_found("this node is in no cluster, and has none of its networks")
+            Status::not_found("this node is not part of a cluster, and has none of its networks")
         })
     }
 
@@ -53,7 +55,7 @@ impl Local {
 }
 
 fn no_agent() -> Status {
-    Status::unavailable("this node's agent does not run: `shoal info` says why")
+    Status::unavailable("this node's agent is not running: see `shoal info`")
 }
 
 /// Why a task cannot be reached.
@@ -84,11 +86,15 @@ fn of_container(error: &PrepareError) -> Status {
 /// request; a code for each would tell a caller nothing more.
 #[allow(clippy::needless_pass_by_value, reason = "used as a function for map_err")]
 fn refusal(error: anyhow::Error) -> Status {
-    // A manager's own words are its message, without code and metadata.
-    match error.downcast_ref::<Status>() {
-        Some(status) => Status::failed_precondition(status.message()),
-        None => Status::failed_precondition(sentence(&error)),
-    }
+    let failure = match (error.downcast_ref::<Status>(), error.downcast_ref::<Failure>()) {
+        (Some(status), _) => status.into(),
+        (_, Some(failure)) => failure.clone(),
+        _ if matches!(error.downcast_ref(), Some(AskError::NoAnswer { .. })) => {
+            ErrorReason::NoManagerReachable.error(sentence(&error))
+        }
+        _ => ErrorReason::Unspecified.error(sentence(&error)),
+    };
+    failure.into()
 }
 
 /// Does it to its end, also when the caller goes away: half a membership is none.
@@ -97,7 +103,7 @@ async fn to_its_end<T: Send + 'static>(
 ) -> Result<T, Status> {
     match tokio::spawn(work).await {
         Ok(done) => done.map_err(refusal),
-        Err(_) => Err(Status::internal("the daemon failed; its log says why")),
+        Err(_) => Err(Status::internal("the daemon failed; see its log")),
     }
 }
 
@@ -212,8 +218,8 @@ impl Service for Local {
     ) -> Result<Response<Self::FlowsStream>, Status> {
         let FlowsRequest { services, client, failed } = request.into_inner();
         let network = (!client.is_empty()).then(|| client.parse()).transpose();
-        let network =
-            network.map_err(|_| Status::invalid_argument(format!("{client:?} is no network")))?;
+        let network = network
+            .map_err(|_| Status::invalid_argument(format!("{client:?} is not a valid CIDR")))?;
         let sampler = self.cluster.look().sampler.ok_or_else(no_agent)?;
         let responses = sampler.flows(FlowFilter { services, client: network, failed });
         let responses = ReceiverStream::new(responses.map_err(Status::resource_exhausted)?);
@@ -226,6 +232,14 @@ impl Service for Local {
     ) -> Result<Response<FindTaskResponse>, Status> {
         let found = self.cluster.running_task(&request.into_inner().task);
         found.map(Response::new).map_err(|error| Status::not_found(error.to_string()))
+    }
+
+    async fn probe_managers(
+        &self,
+        _: Request<ProbeManagersRequest>,
+    ) -> Result<Response<ProbeManagersResponse>, Status> {
+        let unreachable = membership::unreachable(self.cluster.managers().await).await;
+        Ok(Response::new(ProbeManagersResponse { unreachable: unreachable.collect() }))
     }
 
     async fn list_own_tasks(
@@ -295,8 +309,8 @@ impl Service for Local {
         _: Request<CheckTunnelRequest>,
     ) -> Result<Response<CheckTunnelResponse>, Status> {
         let paths = self.cluster.look().ways;
-        let paths =
-            paths.ok_or_else(|| Status::failed_precondition("this node is in no cluster"))?;
+        let paths = paths
+            .ok_or_else(|| Status::failed_precondition("this node is not part of a cluster"))?;
         Ok(Response::new(paths.check_tunnel().await))
     }
 
@@ -328,8 +342,8 @@ impl Service for Local {
         });
         info.error = match record.phase {
             Phase::Restored if !locked => format!(
-                "the state of node {} is restored: go on from it by \"shoal init \
-                 --force-new-cluster\", or drop it by \"shoal leave\"",
+                "the state of node {} is restored: use it with \"shoal init \
+                 --force-new-cluster\", or discard it with \"shoal leave\"",
                 record.node_id
             ),
             _ if locked => super::manager_gateway::LOCKED.to_owned(),
@@ -360,7 +374,7 @@ impl Service for Local {
                     let show = |(key, value)| format!("{key}={value}");
                     info.dataplane = choices.into_iter().map(show).collect();
                 }
-                Err(error) => warn!(%error, "the data plane does not say what it chose"),
+                Err(error) => warn!(%error, "cannot read the data plane's settings"),
             }
             match kernel.counters().await {
                 Ok(counters) => {

@@ -10,11 +10,12 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::task::{Context, Poll};
 
+use shoal_api::ErrorReason;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 use tonic::service::Routes;
-use tonic::{Code, Status};
 use tower::Service;
 
 /// What a locked manager answers to everything.
@@ -62,18 +63,22 @@ impl Behind {
                  this node to swarm and try again."
             }
             Self::Pending => {
-                "This node is not a swarm manager yet: it is still starting or joining. Use \"shoal info\" to \
-                 see how far it is."
+                "This node is not a swarm manager yet: it is still starting or joining. Use \
+                 \"shoal info\" to see its status."
             }
             Self::Worker => {
                 "This node is not a swarm manager. Worker nodes can't be used to view or modify \
                  cluster state. Please run this command on a manager node or promote the current \
                  node to a manager."
             }
-            Self::Locked => LOCKED,
-            Self::Manager(_) => "the manager answers",
+            Self::Locked => return ErrorReason::Locked.error(LOCKED).into(),
+            Self::Manager(_) => {
+                return Status::failed_precondition(
+                    "this node has just become a manager: try again",
+                );
+            }
         };
-        Status::new(Code::FailedPrecondition, text)
+        ErrorReason::NotAManager.error(text).into()
     }
 }
 
@@ -106,9 +111,10 @@ impl<S> Service<Request<Body>> for Before<S> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         match self.0.get() {
             Behind::Manager(mut routes) => Box::pin(async move {
+                super::user::identify(&mut request).await;
                 std::future::poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut routes, cx))
                     .await?;
                 routes.call(request).await

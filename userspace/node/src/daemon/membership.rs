@@ -36,11 +36,8 @@ pub enum AskError {
         reasons: Vec<String>,
     },
     /// A manager said no.
-    #[error("the cluster refused this node: {reason}")]
-    Refused {
-        /// Its words.
-        reason: String,
-    },
+    #[error("the cluster refused this node: {0}")]
+    Refused(shoal_api::Failure),
 }
 
 /// `HOST:PORT`, with the managers' port where none is given.
@@ -99,6 +96,20 @@ pub async fn renew(
     ask(addrs, call).await
 }
 
+/// The addresses that accept no TCP connection, each with the error.
+pub async fn unreachable(addrs: Vec<String>) -> impl Iterator<Item = (String, String)> {
+    let probe = |addr: String| async move {
+        let connected = tokio::time::timeout(CONNECT, tokio::net::TcpStream::connect(&addr)).await;
+        let error = connected.unwrap_or_else(|elapsed| Err(elapsed.into())).err()?;
+        Some((addr, error.kind().to_string()))
+    };
+    tokio::task::JoinSet::from_iter(addrs.into_iter().map(probe))
+        .join_all()
+        .await
+        .into_iter()
+        .flatten()
+}
+
 fn dial() -> Dial {
     Dial { connect_timeout: CONNECT, ..Dial::default() }
 }
@@ -129,14 +140,14 @@ where
             Ok(Err(status)) => match leader(&status) {
                 Some(leader) => queue.push_front(leader),
                 None if passes(&status) => {
-                    debug!(%addr, %status, "manager did not answer");
+                    debug!(%addr, %status, "manager did not respond");
                     hopeless = false;
                     reasons.push(format!("{addr}: {}", status.message()));
                 }
-                None => return Err(AskError::Refused { reason: status.message().to_owned() }),
+                None => return Err(AskError::Refused((&status).into())),
             },
             Err(error) => {
-                debug!(%addr, %error, "manager is not reached");
+                debug!(%addr, %error, "manager is unreachable");
                 hopeless &= is_hopeless(&error);
                 reasons.push(error.to_string());
             }

@@ -191,6 +191,14 @@ fn add_summary(scrape: &mut Scrape, summary: &SummaryResponse) {
         scrape.add(family::DESIRED, &[name, mode], service.desired_tasks);
         scrape.add(family::RUNNING, &[name, mode], service.running_tasks);
         scrape.add(family::FAILED, &[name], service.failed_tasks);
+        scrape.add(family::PENDING, &[name], service.pending_tasks);
+        if let Some(job) = service.job {
+            scrape.add(family::OVERDUE, &[name], job.is_overdue());
+        }
+        if let Some(backends) = service.backends {
+            scrape.add(family::BACKENDS, &[name], u64::from(backends.total));
+            scrape.add(family::READY_BACKENDS, &[name], u64::from(backends.ready));
+        }
         if let Some(state) =
             service.update().word().filter(|_| service.update() != UpdateState::Completed)
         {

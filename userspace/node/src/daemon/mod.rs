@@ -30,6 +30,7 @@ mod runtime;
 mod runtime_service;
 mod sockets;
 mod state;
+mod user;
 mod volume_report;
 
 use std::thread;
@@ -157,7 +158,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
     let task_api = task_api.serve(&services);
     let engine_api = engine_api.map(|api| api.serve(services));
     let scrapes = metrics_server.map(|it| tokio::spawn(supervise("metrics", it.serve(metrics))));
-    info!(socket = %socket.path().display(), version = env!("CARGO_PKG_VERSION"), "daemon serves");
+    info!(socket = %socket.path().display(), version = env!("CARGO_PKG_VERSION"), "daemon ready");
     let moving = tokio::spawn(supervise("address", cluster.clone().follow_address()));
     service_manager.ready();
     let reason = tokio::select! {
@@ -167,8 +168,10 @@ async fn run(config: Config) -> anyhow::Result<()> {
     };
     let host_shuts_down = reason.is_none() && service_manager.shuts_down(&mut power).await;
     match host_shuts_down {
-        true => info!("the host shuts down: new connections go to other nodes, then tasks stop"),
-        false => info!("daemon ends; tasks and forwarding stay"),
+        true => {
+            info!("the host is shutting down: new connections go to other nodes, then tasks stop");
+        }
+        false => info!("daemon stopping; tasks and forwarding continue"),
     }
     service_manager.stopping();
     tidying.abort();
@@ -181,7 +184,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         }
         cluster.stop().await;
     } else if tokio::time::timeout(END, cluster.stop()).await.is_err() {
-        warn!("a part of the daemon does not end in order");
+        warn!("a daemon component did not shut down cleanly");
     }
     serving.abort();
     task_api.iter().chain(&scrapes).for_each(JoinHandle::abort);
@@ -195,7 +198,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
 
 /// The daemon's last line.
 fn cannot_go_on(reason: String) -> anyhow::Error {
-    anyhow::anyhow!(reason).context("the daemon cannot go on and must be started again")
+    anyhow::anyhow!(reason).context("the daemon has failed and must be restarted")
 }
 
 /// The filter, and the words in it that are neither a level nor have one.

@@ -63,7 +63,7 @@ impl ServiceManager {
     fn tell(&self, news: &str) {
         let Some(socket) = &self.0 else { return };
         if let Err(error) = send(socket, news) {
-            warn!(socket = %socket.display(), news, %error, "cannot tell the service manager");
+            warn!(socket = %socket.display(), news, %error, "failed to notify systemd");
         }
     }
 }

@@ -88,7 +88,7 @@ impl Names {
 }
 
 fn filter(request: &TraceRequest) -> anyhow::Result<Filter> {
-    let port = |port: u32| u16::try_from(port).with_context(|| format!("there is no port {port}"));
+    let port = |port: u32| u16::try_from(port).with_context(|| format!("invalid port {port}"));
     let filter = Filter {
         client_port: port(request.client_port)?,
         port: port(request.port)?,
@@ -194,7 +194,7 @@ pub async fn explain(
     request: &ExplainRequest,
 ) -> anyhow::Result<ExplainResponse> {
     let end = |text: &str| {
-        text.parse::<SocketAddr>().with_context(|| format!("{text:?} is no ADDRESS:PORT"))
+        text.parse::<SocketAddr>().with_context(|| format!("{text:?} is not ADDRESS:PORT"))
     };
     let (client, to) = (end(&request.client)?, end(&request.destination)?);
     let protocol = match request.protocol() {

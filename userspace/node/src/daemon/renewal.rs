@@ -12,6 +12,8 @@ const WANTED: (Duration, Duration) = (Duration::from_millis(250), Duration::from
 const DUE: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 /// The longest rest: a clock that was set is noticed within it.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The same while the certificate is not valid yet: peers may be refusing this node.
+pub const NOT_YET_VALID_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The machine's clock.
 pub fn now() -> Timestamp {

@@ -37,17 +37,17 @@ pub async fn choose(config: &Config) -> Chosen {
         (Runtime::Native, _) => (shoal_agent::Runtime::Native, "as configured".to_owned()),
         (Runtime::Docker, Some(_)) => (shoal_agent::Runtime::Docker, "as configured".to_owned()),
         (Runtime::Docker, None) => {
-            warn!(%socket, "no Docker Engine answers: tasks wait for it");
+            warn!(%socket, "no Docker Engine responds: tasks wait for it");
             (shoal_agent::Runtime::Docker, "as configured".to_owned())
         }
         (Runtime::Auto, Some(_)) => {
-            (shoal_agent::Runtime::Docker, format!("a Docker Engine answers at {socket}"))
+            (shoal_agent::Runtime::Docker, format!("a Docker Engine responds at {socket}"))
         }
         (Runtime::Auto, None) => {
-            (shoal_agent::Runtime::Native, format!("no Docker Engine answers at {socket}"))
+            (shoal_agent::Runtime::Native, format!("no Docker Engine responds at {socket}"))
         }
     };
     let chosen = Chosen { runtime, release };
-    info!(runtime = %chosen, why, "new tasks run");
+    info!(runtime = %chosen, why, "selected the runtime for new tasks");
     chosen
 }

@@ -1,11 +1,14 @@
 //! The service `Runtime`: this host's volumes, and dry runs of task specs.
 
+use std::net::SocketAddr;
+
 use shoal_agent::executor::host::{Runtimes, VolumeError};
 use shoal_api::runtime_server::Runtime;
 use shoal_api::{
     CheckTasksRequest, CheckTasksResponse, CreateVolumeRequest, CreateVolumeResponse,
-    ExportVolumeRequest, ImportVolumeRequest, ImportVolumeResponse, ListVolumesRequest,
-    ListVolumesResponse, RemoveVolumeRequest, RemoveVolumeResponse, VolumePiece,
+    ExportVolumeRequest, ImportVolumeRequest, ImportVolumeResponse, ListSocketsRequest,
+    ListSocketsResponse, ListVolumesRequest, ListVolumesResponse, RemoveVolumeRequest,
+    RemoveVolumeResponse, VolumePiece,
 };
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
@@ -16,6 +19,20 @@ pub struct RuntimeService(pub Runtimes);
 
 #[tonic::async_trait]
 impl Runtime for RuntimeService {
+    async fn list_sockets(
+        &self,
+        request: Request<ListSocketsRequest>,
+    ) -> Result<Response<ListSocketsResponse>, Status> {
+        let request = request.into_inner();
+        let read = move || shoal_agent::listeners(request.pid, request.protocol());
+        let found = tokio::task::spawn_blocking(read).await;
+        let found = found.map_err(|error| Status::internal(error.to_string()))?;
+        let addr = |(ip, port)| Some(SocketAddr::new(ip, u16::try_from(port).ok()?).to_string());
+        Ok(Response::new(ListSocketsResponse {
+            addrs: found.into_iter().filter_map(addr).collect(),
+        }))
+    }
+
     async fn list_volumes(
         &self,
         request: Request<ListVolumesRequest>,

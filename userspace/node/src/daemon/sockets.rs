@@ -31,6 +31,7 @@ use super::images::Images;
 use super::local::Local;
 use super::manager_gateway::{Before, Gate};
 use super::runtime_service::RuntimeService;
+use super::user::shares_our_pids;
 
 /// Bytes of a caller's stream that are held until they are read.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -39,7 +40,7 @@ const STREAM_WINDOW: u32 = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum DoorError {
     /// A daemon answers there.
-    #[error("another daemon answers at unix://{path}: stop it or set --socket")]
+    #[error("another daemon is listening at unix://{path}: stop it or set --socket")]
     SocketTaken {
         /// The socket.
         path: PathBuf,
@@ -170,7 +171,7 @@ fn is_from_the_host(accepted: &std::io::Result<UnixStream>) -> bool {
         return false;
     }
     if !is_ours {
-        warn!(?pid, "refuses a caller from inside a task at the local socket");
+        warn!(?pid, "refused a connection from a task to the local socket");
     }
     is_ours
 }
@@ -179,13 +180,6 @@ fn is_from_the_host(accepted: &std::io::Result<UnixStream>) -> bool {
 fn lives(process: &OwnedFd) -> bool {
     let mut ended = [PollFd::new(process.as_fd(), PollFlags::POLLIN)];
     poll(&mut ended, PollTimeout::ZERO) == Ok(0)
-}
-
-/// Whether a process has this daemon's pid namespace; one that is gone has not.
-fn shares_our_pids(pid: i32) -> bool {
-    let namespace = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/pid")).ok();
-    let ours = namespace("self");
-    ours.is_some() && ours == namespace(&pid.to_string())
 }
 
 impl Drop for LocalSocket {
@@ -219,7 +213,7 @@ pub fn serve(listener: TcpListener, credentials: &Credentials, routes: Routes) -
 /// A door is open until it is aborted.
 fn over(served: Result<(), tonic::transport::Error>) -> End {
     let reason = served.err().map(|error| error.to_string());
-    End::Failed(reason.unwrap_or_else(|| "nobody can connect any more".into()))
+    End::Failed(reason.unwrap_or_else(|| "the listener has failed".into()))
 }
 
 #[cfg(test)]
@@ -234,7 +228,7 @@ mod tests {
         let path = dir.path().join("run/shoal.sock");
         let first = LocalSocket::bind(&path).unwrap();
         let refused = LocalSocket::bind(&path).err().map(|error| error.to_string()).unwrap();
-        assert!(refused.starts_with("another daemon answers at unix://"), "{refused}");
+        assert!(refused.starts_with("another daemon is listening at unix://"), "{refused}");
         drop(first);
         assert!(!path.exists(), "an orderly end removes it");
         // What a killed daemon leaves: the file without a listener.

@@ -162,7 +162,8 @@ pub enum StateError {
     },
     /// The file is not what it should be.
     #[error(
-        "{path} is damaged ({source}): bring it back from a backup, or remove {dir} to start anew"
+        "{path} is corrupt ({source}): restore it from a backup, or remove all of {dir} except \
+         `volumes` to start over"
     )]
     Damaged {
         /// The file.
@@ -174,8 +175,8 @@ pub enum StateError {
     },
     /// Somebody removed the record and nothing else.
     #[error(
-        "{left} is left of a membership whose node.json is missing: bring that back from a backup, \
-         or remove {dir} to start anew"
+        "{left} is left over from a cluster membership whose node.json is missing: restore that \
+         from a backup, or remove all of {dir} except `volumes` to start over"
     )]
     Remains {
         /// What is there.
@@ -186,7 +187,8 @@ pub enum StateError {
     /// Another release wrote it.
     #[error(
         "the state directory {dir} has format {found}, and this shoal {release} reads format \
-         {FORMAT}: run the release that wrote it, or remove {dir} to start anew",
+         {FORMAT}: run the release that wrote it, or remove all of {dir} except `volumes` to \
+         start over",
         release = env!("CARGO_PKG_VERSION")
     )]
     Format {
@@ -219,7 +221,7 @@ impl StateDir {
         };
         // The tasks' output and the Raft log are nobody else's to read.
         let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(path).map_err(error("make", path))?;
+        builder.recursive(true).mode(0o700).create(path).map_err(error("create", path))?;
         // Relative paths would break when tasks are started elsewhere.
         let path = path.canonicalize().map_err(error("find", path))?;
         let lock_path = path.join(LOCK);
@@ -431,7 +433,7 @@ mod tests {
         for text in ["{", "[]", "{\"format\": 1}", "{\"format\": \"x\"}"] {
             std::fs::write(dir.path().join(RECORD), text).unwrap();
             let error = state.load().unwrap_err().to_string();
-            assert!(error.contains("node.json is damaged"), "{text}: {error}");
+            assert!(error.contains("node.json is corrupt"), "{text}: {error}");
         }
     }
 

@@ -19,9 +19,12 @@ fn a_wait_ends_at_its_limit_and_events_tell_why_tasks_failed() {
     let nowhere = create("far", &["--timeout", "1s", "--constraint", "node.hostname==nobody"]);
     let said = hosts.fails("n1", &nowhere);
     assert!(said.contains("service far: not converged after 1s"), "{said}");
-    assert!(said.contains("It waits: no suitable node"), "{said}");
-    assert!(said.contains("no node meets node.hostname==nobody: they have n1"), "{said}");
-    assert!(hosts.ok("n1", &["service", "ls"]).contains("far"), "the service stays");
+    assert!(said.contains("Pending: no suitable node"), "{said}");
+    assert!(
+        said.contains("no node meets node.hostname==nobody: available values are n1"),
+        "{said}"
+    );
+    assert!(hosts.ok("n1", &["service", "ls"]).contains("far"), "the service was not removed");
     let misspelt = create("odd", &["--constraint", "node.label.disk==ssd"]);
     let said = hosts.fails("n1", &misspelt);
     assert!(said.contains("'node.label.disk' is not known"), "{said}");
@@ -48,12 +51,12 @@ fn warnings(hosts: &Hosts, arguments: &[&str]) -> String {
 }
 
 fn a_global_service_is_told_why_no_node_fits(hosts: &Hosts) {
-    let why = "no node meets node.role==worker: they have manager";
+    let why = "no node meets node.role==worker: available values are manager";
     let global = ["--quiet", "--mode", "global", "--constraint", "node.role==worker"];
     let said = warnings(hosts, &create("each", &global));
-    assert!(said.contains(&format!("No node fits the service: {why}.")), "{said}");
+    assert!(said.contains(&format!("No suitable node for the service: {why}.")), "{said}");
     let said = warnings(hosts, &["service", "ps", "each"]);
-    assert_eq!(said, format!("No node fits service each: {why}\n"));
+    assert_eq!(said, format!("No suitable node for service each: {why}\n"));
 }
 
 fn a_volume_that_two_tasks_would_write_to_is_named(hosts: &Hosts) {

@@ -90,7 +90,7 @@ fn whichever_loop_fails_the_daemon_ends_and_the_next_one_has_all_that_was_acknow
         assert_eq!(hosts.ended("n1"), Some(1), "{name}");
         let said = last_line(&hosts);
         let expected =
-            format!("the daemon cannot go on and must be started again: its loop {name:?}");
+            format!("the daemon has failed and must be restarted: background task {name:?}");
         assert!(said.contains(&expected), "{said}");
         assert!(hosts.get("n2", "10.88.0.1:8080").is_ok(), "the task serves without {name}");
     }
@@ -114,6 +114,6 @@ fn a_leader_that_is_stuck_in_a_step_ends_its_daemon() {
     std::fs::write(faults.join("leader"), "stuck").unwrap();
     assert_eq!(hosts.ended("n1"), Some(1));
     let said = last_line(&hosts);
-    assert!(said.contains("the leader's loop is stuck"), "{said}");
+    assert!(said.contains("the leader's control loop is stalled"), "{said}");
     start(&hosts);
 }

@@ -111,7 +111,7 @@ fn of_a_node_and_its_copy_the_copy_is_refused() {
         let swarm = hosts.swarm("n3");
         (swarm["LocalNodeState"] == "error").then(|| swarm["Error"].to_string())
     });
-    assert!(error.contains("cop"), "{error}");
+    assert!(error.contains("cloned state directory"), "{error}");
     let told = std::time::Instant::now();
     until("the node itself stays", || {
         assert!(hosts.is("n2", "active"), "{}", hosts.swarm("n2"));
@@ -192,7 +192,7 @@ fn init_and_join_need_no_flag_beside_docker0_and_a_second_network() {
     hosts.stop("n2", Signal::SIGKILL);
     ip("n2", "addr flush dev eth0");
     let ended = hosts.fails_to_start("n2", &[]);
-    assert!(ended.contains("keeps the address it had"), "{ended}");
+    assert!(ended.contains("keeping the previous IP address"), "{ended}");
     ip("n2", "addr add 10.88.0.2/24 dev eth0");
     hosts.start("n2");
     until("it takes part", || hosts.is("n2", "active").then_some(()));

@@ -81,7 +81,7 @@ fn a_backup_brings_the_cluster_back_and_a_damaged_one_touches_nothing() {
     hosts.assert_untouched("n1");
     std::fs::write(&damaged, "something else").unwrap();
     let refused = hosts.fails("n1", &["restore", "--key-file", &key, &damaged]);
-    assert!(refused.contains("not a backup of Shoal"), "{refused}");
+    assert!(refused.contains("not a Shoal backup"), "{refused}");
     hosts.assert_untouched("n1");
 
     hosts.ok("n1", &["restore", "--key-file", &key, &file]);

@@ -148,7 +148,7 @@ fn what_cannot_be_done_is_one_sentence_and_leaves_nothing() {
     assert!(second.contains("is in use by another shoal daemon"), "{second}");
     let other = hosts.lab.dir().join("other");
     let second = hosts.fails_to_start("n1", &["--state-dir", other.to_str().unwrap()]);
-    assert!(second.contains("another daemon answers at unix://"), "{second}");
+    assert!(second.contains("another daemon is listening at unix://"), "{second}");
 
     let wrong = hosts.fails("n1", &["init", "--advertise-addr", "eth9"]);
     assert!(wrong.contains("interface eth9 is missing or has no IP address"), "{wrong}");
@@ -179,6 +179,6 @@ fn a_state_directory_of_another_release_is_refused_and_left_alone() {
     assert!(refused.contains("has format 7, and this shoal"), "{refused}");
     std::fs::write(&record, "{\"phase\": \"act").unwrap();
     let refused = hosts.fails_to_start("n1", &[]);
-    assert!(refused.contains("node.json is damaged"), "{refused}");
+    assert!(refused.contains("node.json is corrupt"), "{refused}");
     assert_eq!(std::fs::read_to_string(&record).unwrap(), "{\"phase\": \"act");
 }

@@ -58,7 +58,7 @@ fn what_is_no_manager_is_not_joined() {
     web.wait().unwrap();
     assert!(said.contains("10.88.0.1:9999"), "{said}");
     // A web server does not take our greeting for a request; some say so, some hang up.
-    let hangs_up = said.contains("closed the connection");
+    let hangs_up = said.contains("closed the connection") || said.contains("closed the connection");
     assert!(hangs_up || said.contains("is not a Shoal manager"), "{said}");
     hosts.assert_untouched("n2");
 

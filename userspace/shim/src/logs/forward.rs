@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::mpsc::{self, SyncSender, TryRecvError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::config::{Address, Receiver};
 use super::connection::Connection;
@@ -18,6 +18,8 @@ use crate::complaints::complain;
 
 /// Between two tries to reach a receiver.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Between two lookups of a UDP receiver's name: no error tells that it has moved.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a receiver may take for the rest once the task has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,7 +38,13 @@ impl Forwarder {
         let reader = Reader::open(dir, None, 0)?;
         let ((grown, news), (running, ended)) = (mpsc::sync_channel(1), mpsc::channel());
         let Receiver { addresses, protocol } = receiver;
-        let sender = Sender { addresses, connection: None, news, has_complained: false };
+        let sender = Sender {
+            addresses,
+            connection: None,
+            resolved_at: Instant::now(),
+            news,
+            has_complained: false,
+        };
         thread::Builder::new().name("forward".into()).spawn(move || {
             sender.run(reader, Encoder::new(protocol));
             drop(running);
@@ -61,6 +69,7 @@ impl Forwarder {
 struct Sender {
     addresses: Vec<Address>,
     connection: Option<Connection>,
+    resolved_at: Instant,
     news: mpsc::Receiver<()>,
     /// Only the first failure is noted: nothing bounds the file of complaints.
     has_complained: bool,
@@ -118,6 +127,13 @@ impl Sender {
     fn send(&mut self, message: &[u8]) -> io::Result<()> {
         let open = || Connection::open(&self.addresses);
         let mut connection = self.connection.take().map_or_else(open, Ok)?;
+        if matches!(connection, Connection::Udp(_))
+            && self.resolved_at.elapsed() >= RESOLVE_INTERVAL
+        {
+            // While DNS fails, the old address is the best one.
+            connection = open().unwrap_or(connection);
+            self.resolved_at = Instant::now();
+        }
         connection.send(message)?;
         self.connection = Some(connection);
         Ok(())

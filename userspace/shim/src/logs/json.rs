@@ -12,9 +12,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use chrono::{DateTime, SecondsFormat};
 use serde::{Deserialize, Serialize};
-use shoal_api::LogStream;
+use shoal_api::{LogStream, rfc3339};
 
 use super::record::{ATTRS_MAX, PIECE, Record};
 
@@ -45,7 +44,7 @@ pub(crate) fn write(record: &Record, attrs: &BTreeMap<String, String>, out: &mut
             LogStream::Stderr => "stderr",
         },
         attrs: Some(attrs).filter(|attrs| !attrs.is_empty()),
-        time: &record.time().to_rfc3339_opts(SecondsFormat::Nanos, true),
+        time: &rfc3339::fixed(record.timestamp_ns),
     };
     serde_json::to_writer(&mut *out, &line).expect("plain fields have a JSON form");
     out.push(b'\n');
@@ -54,13 +53,13 @@ pub(crate) fn write(record: &Record, attrs: &BTreeMap<String, String>, out: &mut
 /// Reads a line, without its line feed; `None` if it has another form.
 pub(super) fn read(line: &[u8]) -> Option<Record> {
     let Line { mut log, stream, time, raw, .. } = serde_json::from_slice(line).ok()?;
-    let timestamp_ns = DateTime::parse_from_rfc3339(time).ok()?.timestamp_nanos_opt()?;
+    let timestamp_ns = rfc3339::parse(time)?;
     let partial = !log.ends_with('\n');
     if !partial {
         log.pop();
     }
     Some(Record {
-        timestamp_ns: timestamp_ns.try_into().ok()?,
+        timestamp_ns,
         stream: if stream == "stderr" { LogStream::Stderr } else { LogStream::Stdout },
         partial,
         text: raw.map_or_else(|| Ok(log.into_bytes()), |raw| BASE64.decode(raw)).ok()?,

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, FixedOffset, Local, SecondsFormat};
-use shoal_api::LogStream;
+use jiff::tz::{Offset, TimeZone};
+use shoal_api::{LogStream, rfc3339};
 
 use super::config::{Protocol, Syslog, SyslogFormat};
 use super::record::Record;
@@ -43,8 +43,8 @@ impl Encoder {
             }
             Protocol::Syslog(_) if record.text.is_empty() => None,
             Protocol::Syslog(header) => {
-                let time = record.time().with_timezone(&Local).fixed_offset();
-                Some(syslog(record, header, time, std::process::id()))
+                let offset = TimeZone::system().to_offset(rfc3339::instant(record.timestamp_ns));
+                Some(syslog(record, header, offset, std::process::id()))
             }
         }
     }
@@ -78,7 +78,7 @@ fn journal(
     };
     add("MESSAGE", &record.text);
     add("PRIORITY", severity(record).to_string().as_bytes());
-    add("SYSLOG_TIMESTAMP", record.time().to_rfc3339_opts(SecondsFormat::Nanos, true).as_bytes());
+    add("SYSLOG_TIMESTAMP", rfc3339::fixed(record.timestamp_ns).as_bytes());
     add("CONTAINER_LOG_ORDINAL", ordinal.to_string().as_bytes());
     if let Some((id, number)) = piece {
         add("CONTAINER_PARTIAL_ID", id.to_string().as_bytes());
@@ -94,19 +94,21 @@ fn journal(
     message
 }
 
-fn syslog(record: &Record, header: &Syslog, time: DateTime<FixedOffset>, pid: u32) -> Vec<u8> {
+fn syslog(record: &Record, header: &Syslog, offset: Offset, pid: u32) -> Vec<u8> {
     let Syslog { format, facility, hostname, tag, counted } = header;
     let priority = facility * 8 + severity(record);
-    let stamp = time.format("%b %e %H:%M:%S");
+    let stamp = rfc3339::instant(record.timestamp_ns)
+        .to_zoned_datetime(TimeZone::fixed(offset))
+        .strftime("%b %e %H:%M:%S");
     let rfc5424 = |digits| {
-        let time = time.to_rfc3339_opts(digits, true);
+        let time = rfc3339::with_offset(record.timestamp_ns, offset, digits);
         format!("<{priority}>1 {time} {hostname} {tag} {pid} {tag} - ")
     };
     let head = match format {
         SyslogFormat::Unix => format!("<{priority}>{stamp} {tag}[{pid}]: "),
         SyslogFormat::Rfc3164 => format!("<{priority}>{stamp} {hostname} {tag}[{pid}]: "),
-        SyslogFormat::Rfc5424 => rfc5424(SecondsFormat::Secs),
-        SyslogFormat::Rfc5424Micro => rfc5424(SecondsFormat::Micros),
+        SyslogFormat::Rfc5424 => rfc5424(0),
+        SyslogFormat::Rfc5424Micro => rfc5424(6),
     };
     let length = head.len() + record.text.len() + 1;
     let count = if *counted { format!("{length} ") } else { String::new() };
@@ -127,7 +129,7 @@ mod tests {
             let (hostname, tag) = ("n1".into(), "web".into());
             let header = Syslog { format, facility: 3, hostname, tag, counted };
             let record = record(stream, false, "hi");
-            let message = syslog(&record, &header, record.time().fixed_offset(), 7);
+            let message = syslog(&record, &header, Offset::UTC, 7);
             assert_eq!(String::from_utf8(message).unwrap(), expected);
         };
         let (out, err) = (LogStream::Stdout, LogStream::Stderr);

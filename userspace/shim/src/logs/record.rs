@@ -9,7 +9,6 @@
 
 use std::io::Write as _;
 
-use chrono::{DateTime, Utc};
 use shoal_api::LogStream;
 
 use super::json;
@@ -65,10 +64,6 @@ impl Record {
     pub(super) fn is_partial(line: &[u8]) -> bool {
         let is_short_json = line.len() < PIECE && line.starts_with(json::BEGINNING);
         !is_short_json && Self::read(line).partial
-    }
-
-    pub(super) fn time(&self) -> DateTime<Utc> {
-        DateTime::from_timestamp_nanos(self.timestamp_ns.try_into().unwrap_or(i64::MAX))
     }
 
     fn parse(line: &[u8]) -> Option<Self> {

@@ -29,13 +29,13 @@ fn what_has_no_effect_gets_one_note_with_its_line() {
             "networks: {default: {aliases: ['{{.Task.Slot}}']}}",
             "network default: \"{{.Task.Slot}}\" is ignored: placeholders are not expanded",
         ),
-        ("dns: [9.9.9.9, consul]", "dns: \"consul\" is ignored: it is no address"),
+        ("dns: [9.9.9.9, consul]", "dns: \"consul\" is ignored: it is not an IP address"),
         ("volumes: ['/a:/b:r0']", "volumes: the option \"r0\" is ignored"),
         (
             "volumes: [{type: bind, source: /a, target: /b, bind: {a: 1}}]",
             "volumes: bind: 'a' is no",
         ),
-        ("tmpfs: /run:exec", "tmpfs: \"/run:exec\" is ignored: 'exec' is no option"),
+        ("tmpfs: /run:exec", "tmpfs: \"/run:exec\" is ignored: 'exec' is not a tmpfs option"),
         ("tmpfs: [/run, '/run:ro']", "tmpfs: \"/run:ro\" is ignored: another mount has"),
         ("ports: [{target: 80, mode: overlay}]", "ports: mode: 'overlay' is not one of"),
         ("devices: [fuse]", "devices: \"fuse\" is ignored: invalid device"),
@@ -115,7 +115,7 @@ fn a_circle_of_dependencies_is_cut_and_the_rest_keeps_its_order() {
     let stack = read(&[text], &[]).unwrap().1;
     let names: Vec<&str> = stack.services.iter().map(|it| it.spec.name.as_str()).collect();
     assert_eq!(names, ["s_b", "s_a", "s_c", "s_d"]);
-    let why = "is ignored: the services depend on each other in a circle";
+    let why = "is ignored: the services have a circular dependency";
     let expected = [
         format!("a.yml:3: service b: depends_on: c {why}"),
         format!("a.yml:5: service d: depends_on: d {why}"),

@@ -24,7 +24,7 @@ fn read(text: &str, dotenv: &str, other: &str) -> Result<Stack, String> {
 fn refused(text: &str, dotenv: &str, other: &str) {
     let mut error = read(text, dotenv, other).err().unwrap_or_else(|| "accepted".to_owned());
     error.truncate(300);
-    assert!(error.contains("takes more than 64 MiB"), "{error}");
+    assert!(error.contains("the stack exceeds 64 MiB"), "{error}");
 }
 
 fn lines(count: usize, line: impl Fn(usize) -> String) -> String {

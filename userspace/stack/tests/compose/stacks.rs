@@ -180,7 +180,7 @@ fn a_blog_with_files_of_variables() {
     assert_eq!(task(&stack, "db").restart.unwrap().condition(), RestartCondition::Any);
     assert_eq!(
         notes(&stack),
-        ["compose.yml:2: the file: 'name' is ignored: the command names the stack"]
+        ["compose.yml:2: the file: 'name' is ignored: the stack name is set on the command line"]
     );
 }
 
@@ -192,7 +192,7 @@ fn what_a_shell_would_take_off_a_value_of_an_env_file_stays_and_is_told_once() {
     let expected = [
         "/srv/x.env:1: the value of A includes its quotes, as it does in Docker",
         "/srv/x.env:2: the value of B includes the # and what follows it, as it does in Docker",
-        "/srv/x.env:3: the value of C includes the blanks around it, as it does in Docker",
+        "/srv/x.env:3: the value of C includes the whitespace around it, as it does in Docker",
     ];
     assert_eq!(notes(&stack), expected);
 }

@@ -16,32 +16,32 @@ fn service(more: &str, expected: &str) {
 
 #[test]
 fn a_file_must_describe_services() {
-    refused(&[""], "a.yml: the file is empty: describe services below `services:`");
+    refused(&[""], "a.yml: the file is empty: define services under `services:`");
     refused(&["a"], "a.yml:1: a Compose file has keys such as `services:`, not a text");
     refused(&["services:\n"], "a.yml: there are no services");
-    refused(&["services: [a]\n"], "a.yml:1: services: there must be names, not a list");
-    refused(&["services:\n  web: nginx\n"], "a.yml:2: service web: there must be keys, not a text");
+    refused(&["services: [a]\n"], "a.yml:1: services: expected a mapping of names, not a list");
+    refused(&["services:\n  web: nginx\n"], "a.yml:2: service web: expected a mapping, not a text");
     refused(
         &["service:\n  web: {}\n"],
-        "a.yml:1: the file: 'service' is no key that can stand here: did you mean 'services'?",
+        "a.yml:1: the file: 'service' is not a valid key here: did you mean 'services'?",
     );
+    refused(&["services:\n  web: {}\n"], "a.yml:2: service web: there is no image: set `image`");
     refused(
-        &["services:\n  web: {}\n"],
-        "a.yml:2: service web: there is no image: name one by `image`",
+        &["services:\n  web: {build: .}\n"],
+        "image builds are not supported: push the image to a registry",
     );
-    refused(&["services:\n  web: {build: .}\n"], "nodes build no images: push it to a registry");
     refused(
         &["include: [b.yml]\n"],
         "a.yml:1: the file: include: it is not supported: give each file with -c",
     );
-    refused(&["services:\n  web: {image: a, profiles: [x]}\n"], "name one of them with --profile");
+    refused(&["services:\n  web: {image: a, profiles: [x]}\n"], "select one with --profile");
 }
 
 #[test]
 fn a_wrong_key_or_value_is_told_with_its_line() {
     service(
         "enviroment: {}",
-        "a.yml:4: service web: 'enviroment' is no key that can stand here: did you mean 'environment'?",
+        "a.yml:4: service web: 'enviroment' is not a valid key here: did you mean 'environment'?",
     );
     service(
         "mem_limit: 1g",
@@ -49,7 +49,7 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
     );
     service(
         "ports: [\"80:http\"]",
-        "a.yml:4: service web: ports: 'http' is no port: use a number from 1 to 65535",
+        "a.yml:4: service web: ports: 'http' is not a valid port: use a number from 1 to 65535",
     );
     service(
         "ports: [localhost:80:80]",
@@ -58,15 +58,16 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
     service("ports: [{published: 80}]", "a.yml:4: service web: ports: 'target' is missing");
     service(
         "volumes: [data:/data]",
-        "a.yml:4: service web: volumes: there is no volume 'data': add it to `volumes`",
+        "a.yml:4: service web: volumes: undefined volume 'data': add it to the top-level `volumes`",
     );
     service(
         "networks: [back]",
-        "a.yml:4: service web: networks: there is no network 'back': add it to `networks`",
+        "a.yml:4: service web: networks: undefined network 'back': add it to the top-level \
+         `networks`",
     );
     service(
         "secrets: [key]",
-        "a.yml:4: service web: secrets: there is none called 'key': add it to `secrets`",
+        "a.yml:4: service web: secrets: 'key' is undefined: add it to the top-level `secrets`",
     );
     service(
         "environment:\n      - A: 1",
@@ -78,11 +79,11 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
     );
     service(
         "healthcheck: {test: a, disable: true}",
-        "a.yml:4: service web: healthcheck: 'test' and 'disable' contradict",
+        "a.yml:4: service web: healthcheck: 'test' and 'disable' are mutually exclusive",
     );
     service(
         "command: sh -c 'a",
-        "a.yml:4: service web: command: the quotes of the command do not end",
+        "a.yml:4: service web: command: unterminated quote in the command",
     );
     service(
         "read_only: maybe",
@@ -95,17 +96,17 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
     );
     service(
         "deploy: {mode: global, replicas: 2}",
-        "a.yml:4: service web: deploy: 'replicas' means nothing for a global service",
+        "a.yml:4: service web: deploy: 'replicas' does not apply to a global service",
     );
     service(
         "deploy:\n      resources:\n        limits: {memory: lots}",
-        "a.yml:6: service web: deploy: resources: limits: memory: 'lots' is no size",
+        "a.yml:6: service web: deploy: resources: limits: memory: invalid size 'lots'",
     );
     service(
         "deploy: {update_config: {order: any}}",
         "order: 'any' is not one of stop-first, start-first",
     );
-    service("image: b", "a.yml:4: 'image' is here and on line 3, too: keep one of them");
+    service("image: b", "a.yml:4: duplicate key 'image', also on line 3: keep one of them");
     refused(
         &["services:\n  Web.x: {image: a}\n"],
         "a.yml:2: service Web.x: name must be valid as a DNS name component",
@@ -120,10 +121,14 @@ fn variables_and_other_services_must_be_there() {
     );
     service(
         "hostname: $(hostname)",
-        "a.yml:4: a '$' begins no variable here: write '$$' for a dollar sign",
+        "a.yml:4: a '$' does not begin a variable here: write '$$' for a dollar sign",
+    );
+    service(
+        "replicas: 2",
+        "a.yml:4: service web: 'replicas' is not a valid key here: move it under",
     );
     service("extends: base", "a.yml:4: service web: extends: there is no service 'base' in a.yml");
-    service("extends: web", "a.yml:4: service web: extends: it leads back here");
+    service("extends: web", "a.yml:4: service web: extends: it is circular");
     service(
         "extends: {file: other.yml}",
         "a.yml:4: service web: extends: cannot read /srv/other.yml: ",
@@ -139,7 +144,7 @@ fn variables_and_other_services_must_be_there() {
     let (_, stack) =
         read(&["services:\n  web:\n    image: a\n    hostname: x$TAG\n"], &[]).unwrap();
     let note = stack.notes[0].to_string();
-    assert_eq!(note, "a.yml:4: the variable TAG is not set and stands for nothing");
+    assert_eq!(note, "a.yml:4: the variable TAG is not set, and defaults to an empty string");
 }
 
 #[test]
@@ -162,7 +167,7 @@ fn objects_beside_services_are_checked() {
     };
     with(
         "networks:\n  n: {driver: bridge}\n",
-        "b.yml:2: network n: driver: 'bridge' is no network of a cluster",
+        "b.yml:2: network n: driver: 'bridge' is not a cluster network driver",
     );
     with(
         "networks:\n  n: {ipam: {config: [{subnet: x}]}}\n",
@@ -196,10 +201,10 @@ fn what_is_too_much_is_refused_quickly() {
     for (text, expected) in [
         (
             many(10_000),
-            "a.yml:1: there are 10000 services, and a stack can have 1000: make several",
+            "a.yml:1: there are 10000 services, and a stack can have at most 1000: split it",
         ),
-        (chain, "extends: it leads back here, or on without end"),
-        (wide, "takes more than 64 MiB: it repeats itself too often"),
+        (chain, "extends: it is circular, or nested too deep"),
+        (wide, "the stack exceeds 64 MiB: shorten it"),
         ("x".repeat(5 << 20), "a.yml: the file is larger than 4 MiB"),
         ("a: ".repeat(1 << 20), "a.yml:1: "),
         ("{".repeat(1 << 20), "a.yml:1: "),

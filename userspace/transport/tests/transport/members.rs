@@ -34,8 +34,7 @@ async fn a_manager_of_another_cluster_is_not_talked_to() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} belongs to another cluster: no root that this node trusts has signed its \
-             certificate",
+            "{} belongs to another cluster: its certificate is not signed by a trusted root CA",
             server.addr
         )
     );
@@ -50,7 +49,7 @@ async fn a_manager_of_another_cluster_under_the_same_root_is_not_talked_to() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} belongs to another cluster: the certificate is of cluster alpha, not of beta",
+            "{} belongs to another cluster: the certificate belongs to cluster alpha, not to beta",
             server.addr
         )
     );
@@ -70,8 +69,8 @@ async fn a_certificate_that_another_root_signed_is_refused() {
     assert_eq!(
         error.to_string(),
         format!(
-            "{} refuses this node's certificate: it is of another cluster, or of a root that is \
-             no longer trusted",
+            "{} refuses this node's certificate: it belongs to another cluster, or its root CA \
+             is no longer trusted",
             server.addr
         )
     );
@@ -198,9 +197,9 @@ async fn credentials_that_do_not_belong_together_are_refused() {
         let error = Credentials::new(chain, &key(number), roots).unwrap_err();
         assert_eq!(error.to_string(), expected);
     };
-    check(&chain, 2, &roots, "the private key does not belong to the certificate");
-    check("", 1, &roots, "the certificate cannot be read: it holds no certificate");
-    check(&chain, 1, "", "the root certificates cannot be read: it holds no certificate");
+    check(&chain, 2, &roots, "the private key does not match the certificate");
+    check("", 1, &roots, "the certificate cannot be read: it contains no certificate");
+    check(&chain, 1, "", "the root certificates cannot be read: it contains no certificate");
 
     let credentials = cluster.manager();
     let before = credentials.certificate();

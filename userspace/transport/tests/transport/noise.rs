@@ -43,7 +43,7 @@ async fn what_is_not_a_manager_is_told_apart() {
         assert_eq!(error.to_string(), expected.replace("ADDR", &addr));
         task.abort();
     };
-    let no_tls = "ADDR is not a Shoal manager: it does not speak TLS 1.3";
+    let no_tls = "ADDR is not a Shoal manager: it does not support TLS 1.3";
     check(Some(b"HTTP/1.1 400 Bad Request\r\n\r\n"), no_tls).await;
     // A plain-text gRPC server's settings.
     check(Some(b"\0\0\x06\x04\0\0\0\0\0\0\x05\0\0\x40\0"), no_tls).await;
@@ -52,10 +52,9 @@ async fn what_is_not_a_manager_is_told_apart() {
     // An alert: no protocol version in common.
     let alert = "ADDR is not a Shoal manager: it sent the TLS alert ProtocolVersion";
     check(Some(b"\x15\x03\x03\0\x02\x02\x46"), alert).await;
-    check(Some(b""), "ADDR does not answer").await;
+    check(Some(b""), "ADDR does not respond").await;
 
-    let hangs_up =
-        "cannot reach ADDR: it hangs up at once, as a port that is not a Shoal manager does";
+    let hangs_up = "cannot reach ADDR: it closed the connection immediately";
     check(None, hangs_up).await;
     let nobody = dialed("127.0.0.1:1", &credentials).await;
     assert_eq!(nobody.to_string(), "cannot reach 127.0.0.1:1: Connection refused (os error 111)");

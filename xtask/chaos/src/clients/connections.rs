@@ -125,7 +125,8 @@ impl Client for Connections {
         while self.open.iter().any(|it| it.asked.is_some()) {
             std::thread::sleep(PACE);
             let tasks = cluster.tasks();
-            self.open.retain(|it| tasks.contains_key(&it.flow.task));
+            self.open
+                .retain(|it| tasks.contains_key(&it.flow.task) || it.flow.forwarder().is_some());
             self.each(log, |it, log| {
                 it.receive(log)?;
                 // The next retransmission comes after at most as long as the request has waited.

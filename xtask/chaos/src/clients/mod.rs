@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::cluster::{Cluster, Entry, Task};
-use crate::plan::{Feature, Service};
+use crate::plan::{Feature, Host, Service, value};
 
 /// Between two rounds of a client, and two looks at the tasks.
 const PACE: Duration = Duration::from_millis(100);
@@ -61,8 +61,14 @@ pub enum How {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flow {
-    /// The ID of its task.
+    /// The ID of its task, or the host that its external backend sees.
     pub task: String,
+}
+
+impl Flow {
+    pub fn forwarder(&self) -> Option<Host> {
+        value(&self.task).ok()
+    }
 }
 
 /// What the clients did during a step.
@@ -115,13 +121,17 @@ impl Log {
 impl Clients {
     /// Like all methods, it must be called in the client's network namespace.
     pub fn new(cluster: &Cluster) -> Result<Self> {
-        let [web, edge, db] =
-            [Service::Web, Service::Edge, Service::Db].map(|it| cluster.entries(it));
-        let filtered =
-            if cluster.has(Feature::Filters) { [&*web, &edge, &db].concat() } else { db.clone() };
+        let [web, edge, db, legacy] = [Service::Web, Service::Edge, Service::Db, Service::Legacy]
+            .map(|it| cluster.entries(it));
+        let filtered = if cluster.has(Feature::Filters) {
+            [&*web, &edge, &db, &legacy].concat()
+        } else {
+            db.clone()
+        };
         let mut all: Vec<Box<dyn Client>> = vec![
             Box::new(connections::Connections::new(&web, 40)),
             Box::new(connections::Connections::new(&edge, 20)),
+            Box::new(connections::Connections::new(&legacy, 20)),
             Box::new(sessions::Datagrams::new(&web)?),
             Box::new(database::Writer::new(db)),
         ];
@@ -129,7 +139,7 @@ impl Clients {
             all.push(Box::new(sessions::Sticky::new(&web)));
         }
         // One each, so that a dead address delays no other.
-        for entry in web.into_iter().chain(edge) {
+        for entry in web.into_iter().chain(edge).chain(legacy) {
             all.push(Box::new(requests::Requests(entry)));
         }
         for entry in filtered {

@@ -37,7 +37,8 @@ impl Inventory {
              ip -oneline address show scope global | awk '{{ print \"address\", $4 }}'
              for family in -4 -6; do ip $family route; done |
                  awk '!/^fe80:/ {{ print \"route\", $1, $2, $3 }}'
-             cd '{}'; find bpf -type f ! -name 'BACKENDS_[0-9]*' ! -name PINS_0 ! -name TAGS_0 |
+             cd '{}'; find bpf -type f ! -name 'BACKENDS_[0-9]*' ! -name PINS_0 ! -name TAGS_0 \
+                 ! -name 'BINDING*_0' |
                  sed 's/-[0-9]*$//' | sort | uniq -c | sed 's/^ */pins: /'
              find state/tasks -mindepth 1 -maxdepth 1 || true
              find '{}' -mindepth 2 -type d",

@@ -1,5 +1,6 @@
 //! The oracles: the guarantees, as clients and operators can observe them.
 
+pub mod doctor;
 pub mod leaks;
 pub mod settled;
 pub mod step;

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use clap::ValueEnum as _;
 use shoal_tests::lab::wait::poll;
 
 use crate::clients::wire::{self, Source, TIMEOUT};
@@ -35,6 +34,22 @@ pub fn settle(cluster: &Cluster, steps: &[Step]) -> Result<()> {
                 "a task of {service} is listed and gets no request: {silent:?}"
             );
         }
+        for entry in cluster.entries(Service::Legacy) {
+            let ask = |_| Source::fresh().ask(entry.address, "");
+            let all: Vec<_> =
+                (0..SAMPLES[0]).map(ask).collect::<Result<_>>().context(entry.address)?;
+            ensure!(
+                all.iter().any(|it| it.version != all[0].version),
+                "{} has one backend",
+                entry.address
+            );
+            let is_direct = |host: Host| all.iter().all(|it| it.task == host.name());
+            ensure!(
+                entry.host.is_none_or(is_direct),
+                "{} forwards through another node",
+                entry.address
+            );
+        }
         for entry in cluster.entries(Service::Db) {
             let stream = Source::fresh().connect(entry.address, TIMEOUT);
             let response =
@@ -57,6 +72,7 @@ fn wanted(cluster: &Cluster, service: Service, steps: &[Step]) -> RangeInclusive
         Service::Web => web..=web,
         Service::Edge => Host::ALL.len()..=Host::ALL.len(),
         Service::Db => 1..=1,
+        Service::Legacy => 0..=0,
     }
 }
 
@@ -64,7 +80,7 @@ fn wanted(cluster: &Cluster, service: Service, steps: &[Step]) -> RangeInclusive
 fn listed(cluster: &Cluster, steps: &[Step]) -> Result<Tasks> {
     let (operator, tasks) = (cluster.operator(None), cluster.tasks());
     let services = operator.ask("service ls --format {{.Name}}={{.Replicas}}")?;
-    for &service in Service::value_variants() {
+    for service in Service::WITH_TASKS {
         let state = operator.update_state(service)?;
         // A fault may have killed a new task, so the operator has to resume the update.
         if state == "paused" && steps.last().is_some_and(Step::loses_packets) {

@@ -67,6 +67,10 @@ impl Record<'_> {
     /// Whether a flow's task outlived a moment. One that was replaced while its host was
     /// disconnected did not, although it runs until the host hears of that.
     fn lives(&self, flow: &Flow, at: Instant) -> bool {
+        if let Some(host) = flow.forwarder() {
+            // One that drains is removed when its host is down.
+            return !self.step.disconnects(host);
+        }
         self.census.get(&flow.task).is_some_and(|(task, last_seen)| {
             *last_seen > at + EXIT
                 && (self.after.contains_key(&flow.task) || !self.step.disconnects(task.host))
@@ -74,7 +78,8 @@ impl Record<'_> {
     }
 
     fn is_cut_off(&self, entry: Entry, flow: &Flow) -> bool {
-        let hosts = [entry.host, self.census.get(&flow.task).map(|(task, _)| task.host)];
+        let hosts =
+            [entry.host, flow.forwarder(), self.census.get(&flow.task).map(|(task, _)| task.host)];
         hosts.into_iter().flatten().any(|host| self.step.disconnects(host))
     }
 
@@ -87,26 +92,33 @@ impl Record<'_> {
             step.has(|it| matches!(it, Action::Block(..))) && entry.service == Service::Edge;
         let is_cut_off = (is_partitioned || entry.host.is_some_and(|it| step.disconnects(it)))
             && times.ended.is_none_or(|ended| request.start < ended + RECOVERY);
-        // The host's firewall drops such requests.
-        let is_unpublished = match (entry.service, entry.host) {
-            (Service::Db, _) => step.actions.contains(&Action::RemoveDb),
+        let is_down = !self.stays_up(entry.service)
+            || entry.service == Service::Edge && !self.stays_up(Service::Web);
+        times.blows.iter().any(meets)
+            || is_cut_off
+            || self.is_unpublished(entry)
+            || is_down && (how != How::Ignored || step.loses_packets())
+    }
+
+    /// Whether the step may leave an address without the port. The host's firewall drops such
+    /// requests.
+    pub fn is_unpublished(&self, entry: Entry) -> bool {
+        match (entry.service, entry.host) {
+            (Service::Db, _) => self.step.actions.contains(&Action::RemoveDb),
             (service @ Service::Edge, Some(host))
                 if self.features.contains(&Feature::HostPorts) =>
             {
                 self.must_leave(Task { service, host }) || self.victims(service) > 0
             }
             _ => false,
-        };
-        let is_down = !self.stays_up(entry.service)
-            || entry.service == Service::Edge && !self.stays_up(Service::Web);
-        times.blows.iter().any(meets)
-            || is_cut_off
-            || is_unpublished
-            || is_down && (how != How::Ignored || step.loses_packets())
+        }
     }
 
     /// Whether some task of a service can serve at every moment of the step.
     fn stays_up(&self, service: Service) -> bool {
+        if service == Service::Legacy {
+            return !self.step.actions.contains(&Action::Blackout);
+        }
         let of_it = || self.before.values().filter(|it| it.service == service);
         let lost =
             of_it().filter(|it| self.step.disconnects(it.host) || self.must_leave(**it)).count();

@@ -48,10 +48,11 @@ pub(super) fn choose<S: Set>(set: &S, home: Way, now: Tick) -> Option<(Way, Head
     };
     // Starting at the home spreads evictions over the set.
     let way = Ways(candidates).up_to(home).pop::<S>()?;
-    // Another CPU may have put a live flow there since the masks were made.
+    // Another CPU may have put a live flow there since the masks were made. That is contention, not
+    // overflow: the caller's swap from `FREE` fails, and it tries again.
     let header = set.header(way);
-    (header.class() <= Class::Unconfirmed as u32 || header.remaining(now) >= EXPIRED)
-        .then_some((way, header))
+    let is_victim = header.class() <= Class::Unconfirmed as u32 || header.remaining(now) >= EXPIRED;
+    Some((way, if is_victim { header } else { Header::FREE }))
 }
 
 /// One bit in each quarter: the entry is free, it has expired, and the two bits of its class.

@@ -4,7 +4,7 @@
 //! every offset is a constant: Ethernet without a tag, IP without options or extension headers,
 //! then TCP or UDP. Whatever looks otherwise is told apart here and never reaches a decision.
 //!
-//! What is not a whole packet with ports, [`headers`](crate::nat::headers) makes look like one.
+//! What is not a whole packet with ports, `headers` makes look like one.
 
 mod v4;
 mod v6;

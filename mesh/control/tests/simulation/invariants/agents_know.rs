@@ -137,6 +137,7 @@ fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
             let (address, _) = attachment.address.split_once('/').expect("a prefix");
             let (address6, _) = attachment.address6.split_once('/').unwrap_or_default();
             let backend = RouteBackend {
+                external_backend: task.external_backend().unwrap_or_default().to_owned(),
                 canary: false,
                 cold: 0,
                 drained: false,

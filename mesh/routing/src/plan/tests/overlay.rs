@@ -119,6 +119,6 @@ fn an_address_that_cannot_be_used_is_left_out_and_told() {
     virtual_ip.vni = 0xf0_0001;
     state.apply(&complete(items)).unwrap();
     assert_eq!(state.plan("n1").peers.len(), 2);
-    let text = "service \"db\": address \"10.1.0.2\" on network 15728641 (number 9) cannot be used";
+    let text = "service \"db\": address \"10.1.0.2\" on network 15728641 (number 9) is invalid";
     assert_eq!(state.problems()[0].to_string(), text);
 }

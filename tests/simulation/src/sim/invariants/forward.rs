@@ -39,7 +39,7 @@ impl Invariant for Forward {
                 if let EntryPayload::Normal(proposal) = &entry.payload {
                     let (was, is) = (self.now_ns, proposal.0.now_ns);
                     self.now_ns = is;
-                    if is < was {
+                    if is.max(proposal.0.rewound_from_ns) < was {
                         let ms = (was - is) / 1_000_000;
                         return Err(format!("time went back {ms} ms at {}", entry.log_id));
                     }

@@ -192,7 +192,7 @@ fn sticky(world: &mut World) {
 
 fn ring(backend: u32, previous_owner: u32, flags: u64) -> impl FnOnce(&mut World) {
     let slot = Slot::new(backend, [previous_owner, 0]).with(flags);
-    move |world| drop(world.rings.insert(LOCAL_SERVICE, vec![slot; RING_SIZE]))
+    move |world| drop(world.rings.insert(LOCAL_SERVICE, vec![slot; RING_SIZE].into()))
 }
 
 fn having(entry: (FlowKey, Flow)) -> impl FnOnce(&mut World) {

@@ -55,7 +55,7 @@ pub fn cases() -> Vec<Case> {
     let pinned = Cache { pin: Some((REMOTE_PEER_BACKEND, 0)), ..none };
     let marked = |world: &mut World| {
         let slot = Slot::new(LOCAL_PEER_BACKEND, [0; 2]).with(Slot::PINNED);
-        world.rings.insert(LOCAL_RING, vec![slot; RING_SIZE]);
+        world.rings.insert(LOCAL_RING, vec![slot; RING_SIZE].into());
     };
     let own = FlowKey {
         client: bytes(LOCAL_VIP),

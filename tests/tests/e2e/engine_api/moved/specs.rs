@@ -50,14 +50,14 @@ pub fn compare(old: &Path, new: &Path, script: &str) -> Result<()> {
     for (mut name, mut expected) in before {
         let prefix = format!("# - {name}: ");
         for note in script.lines().filter_map(|line| line.strip_prefix(&prefix)) {
-            if let Some(paths) = note.strip_prefix("not carried over: ") {
+            if let Some(paths) = note.strip_prefix("not migrated: ") {
                 for path in paths.split(", ").map(|path| path.trim_start_matches("Spec.")) {
                     let pointer = format!("/{}", path.replace(['.', '['], "/").replace(']', ""));
                     expected.pointer_mut(&pointer).context(path.to_owned())?.take();
                     not_carried.push(path);
                 }
-            } else if let Some((now, _)) =
-                note.strip_prefix("it is ").and_then(|note| note.split_once(" now"))
+            } else if let Some(now) =
+                note.strip_prefix("renamed to ").and_then(|note| note.split(';').next())
             {
                 name = format!("service {now}");
                 rename(&mut expected, now);
@@ -71,7 +71,7 @@ pub fn compare(old: &Path, new: &Path, script: &str) -> Result<()> {
     }
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
     ensure!(after.is_empty(), "the Swarm had no {:?}", after.keys());
-    ensure!(not_carried == NOT_CARRIED, "not carried over: {not_carried:#?}");
+    ensure!(not_carried == NOT_CARRIED, "not migrated: {not_carried:#?}");
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use shoal_api::{ContainerSpec, DnsConfig, Task};
 
 use super::host_gateway;
 use super::is_on_host;
-use crate::host_dns::{self, HostDns};
+use crate::host::host_dns::{self, HostDns};
 use crate::resolver;
 
 pub(in crate::executor) const HOSTS: &str = "hosts";

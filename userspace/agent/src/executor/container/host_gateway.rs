@@ -20,7 +20,7 @@ pub(super) fn address(is_on_host: bool) -> IpAddr {
     });
     choose(&all.collect::<Vec<_>>(), default_source()).unwrap_or_else(|| {
         if !is_on_host {
-            tracing::warn!("host-gateway leads nowhere: this host has no address but its loopback");
+            tracing::warn!("cannot resolve host-gateway: this host has only loopback addresses");
         }
         Ipv4Addr::LOCALHOST.into()
     })

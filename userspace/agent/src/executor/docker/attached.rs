@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use shoal_api::dispatcher_client::DispatcherClient;
 use shoal_api::{
-    AttachRequest, ContainerSpec, Mount, MountType, PrepareContainerRequest,
-    PrepareContainerResponse, Task, TaskSpec, id,
+    AttachRequest, ContainerSpec, EngineNetworks, ErrorReason, Failure, Mount, MountType,
+    PrepareContainerRequest, PrepareContainerResponse, Task, TaskSpec, id,
 };
 use shoal_loops::{End, supervise};
 use shoal_transport::Credentials;
@@ -34,10 +34,10 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use super::engine::{EngineError, patiently};
 use super::starter::{self, Starter};
 use super::{Node, spec};
-use crate::dial::connect;
 use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, RunState};
 use crate::kernel::Kernel;
-use crate::network;
+use crate::leader::dial::connect;
+use crate::{network, resolver};
 
 mod connect;
 mod hosts;
@@ -57,9 +57,7 @@ const SHORT_ID: usize = 12;
 
 /// How long the network of a container that begins may take, as in Docker.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
-/// How the managers begin to say that a network is full.
-const FULL: &str = "no address is free";
-/// How long they are asked again then: they may not know yet that a container there has ended.
+/// How long a full network is retried: the managers may not know yet that a container has ended.
 const FULL_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a call that could not be taken.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -77,10 +75,9 @@ pub enum PrepareError {
         /// One of them.
         name: String,
     },
-    /// The others are the engine's.
+    /// Some are neither the cluster's nor ones that the engine can add.
     #[error(
-        "a container is on networks of the cluster or on networks of this host's engine, not on \
-         both: {name} is none of the cluster's"
+        "network {name} is not a cluster network: local networks must exist and be given when the container is created"
     )]
     Mixed {
         /// One of those.
@@ -96,7 +93,7 @@ pub enum PrepareError {
         name: String,
     },
     /// No container was prepared under this key.
-    #[error("the container's networks are not known here: create it anew")]
+    #[error("the container's network configuration is missing: recreate it")]
     Unknown,
     /// It has that network, or not.
     #[error("{0}")]
@@ -174,6 +171,7 @@ impl AttachedContainers {
         &self,
         request: &PrepareContainerRequest,
     ) -> Result<PrepareContainerResponse, PrepareError> {
+        let request = &self.partitioned(request.clone())?;
         self.check(request)?;
         let key = id::from_bits(rand::random());
         let (state_dir, dir) = (&self.shared.node.options.state_dir, self.shared.dir(&key));
@@ -195,7 +193,29 @@ impl AttachedContainers {
             program: starter::PROGRAM.to_owned(),
             mounts: mounts.into(),
             sysctls: spec::sysctls(Path::new("/proc/sys/net/ipv6").exists()).into_iter().collect(),
+            local_networks: request.local_networks.keys().cloned().collect(),
+            name_server: resolver::address(engine_networks(request)).to_string(),
         })
+    }
+
+    /// Leaves each network in only one of the request's lists. The cluster's wins a shared name.
+    fn partitioned(
+        &self,
+        mut request: PrepareContainerRequest,
+    ) -> Result<PrepareContainerRequest, PrepareError> {
+        let names = self.shared.kernel.names();
+        let name = request.networks.first().map(|it| it.target.clone()).unwrap_or_default();
+        // Ports alone must not give egress to a container on internal networks.
+        let is_isolated = request
+            .networks
+            .iter()
+            .all(|it| names.borrow().network(&it.target).is_some_and(|it| it.internal));
+        request.local_networks.retain(|name, _| match name.as_str() {
+            "bridge" => !is_isolated,
+            name => names.borrow().network(name).is_none(),
+        });
+        request.networks.retain(|it| !request.local_networks.contains_key(&it.target));
+        if request.networks.is_empty() { Err(PrepareError::NotFound { name }) } else { Ok(request) }
     }
 
     /// What the managers would refuse is said before the container is made.
@@ -235,7 +255,9 @@ impl Shared {
                     let answers = answering.spawn(Arc::clone(&self).answer(key.clone(), listener));
                     known.insert(key, (answers, Instant::now()));
                 }
-                Err(error) => tracing::warn!(%error, key, "a container will not find its networks"),
+                Err(error) => {
+                    tracing::warn!(%error, key, "failed to restore a container's network socket");
+                }
             }
         }
         let mut sweep = interval(SWEEP_INTERVAL);
@@ -271,7 +293,7 @@ impl Shared {
             }
             answers.abort();
             if let Err(error) = fs::remove_dir_all(self.dir(key)) {
-                tracing::warn!(%error, key, "the files of a removed container are left");
+                tracing::warn!(%error, key, "failed to delete the files of a removed container");
             }
             false
         });
@@ -283,7 +305,7 @@ impl Shared {
             let starter = match Starter::accept(&listener, String::new()).await {
                 Ok(starter) => starter,
                 Err(error) => {
-                    tracing::warn!(%error, key, "a container's call is lost");
+                    tracing::warn!(%error, key, "failed to accept a container's network request");
                     sleep(RETRY_INTERVAL).await;
                     continue;
                 }
@@ -293,7 +315,7 @@ impl Shared {
             match starter::listen(&self.dir(&key)) {
                 Ok(next) => listener = next,
                 Err(error) => {
-                    tracing::warn!(%error, key, "a container will not find its networks again");
+                    tracing::warn!(%error, key, "failed to reopen a container's network socket");
                     return;
                 }
             }
@@ -312,7 +334,7 @@ impl Shared {
                     .to_owned()
             }
         };
-        tracing::warn!(key, refusal, "a container does not get its networks");
+        tracing::warn!(key, refusal, "failed to attach a container to its networks");
         let waiting = self.node.beginning.take_of(key);
         if let Some(starter) = starter.or(waiting) {
             starter.refuse(&refusal).await;
@@ -322,7 +344,7 @@ impl Shared {
     async fn attach(&self, key: &str, starter: &mut Option<Starter>) -> Result<(), String> {
         let text = |error: EngineError| error.to_string();
         let container = patiently(None, || self.node.engine.with_label(LABEL, key)).await;
-        let (id, name) = container.map_err(text)?.ok_or("the container is gone")?;
+        let (id, name) = container.map_err(text)?.ok_or("the container no longer exists")?;
         let dir = self.dir(key);
         let desired = fs::read(dir.join(DESIRED_NETWORKS)).map_err(|error| error.to_string())?;
         let desired =
@@ -334,7 +356,7 @@ impl Shared {
             self.node.beginning.0.lock().insert(id, Waiting { starter, dir, key, begun });
         }
         self.ask(request).await?;
-        has_begun.await.map_err(|_| "the container is gone".to_owned())
+        has_begun.await.map_err(|_| "the container no longer exists".to_owned())
     }
 
     /// Asks the managers for a container's networks.
@@ -342,16 +364,18 @@ impl Shared {
         let begun = Instant::now();
         loop {
             match self.ask_once(request.clone()).await {
-                Err(why) if why.starts_with(FULL) && begun.elapsed() < FULL_TIMEOUT => {
+                Err(why)
+                    if why.reason == ErrorReason::SubnetFull && begun.elapsed() < FULL_TIMEOUT =>
+                {
                     sleep(RETRY_INTERVAL).await;
                 }
-                answer => return answer,
+                answer => return answer.map_err(|it| it.message),
             }
         }
     }
 
     /// Any manager hands it to the leader.
-    async fn ask_once(&self, request: AttachRequest) -> Result<(), String> {
+    async fn ask_once(&self, request: AttachRequest) -> Result<(), Failure> {
         let managers = self.managers.borrow().clone();
         let mut reason = "no manager is known".to_owned();
         for addr in managers {
@@ -364,15 +388,21 @@ impl Shared {
             };
             return match DispatcherClient::new(channel).attach(request).await {
                 Ok(_) => Ok(()),
-                Err(status) => Err(status.message().to_owned()),
+                Err(status) => Err((&status).into()),
             };
         }
-        Err(format!("no manager answers: {reason}"))
+        Err(ErrorReason::NoManagerReachable.error(format!("no manager answered: {reason}")))
     }
+}
+
+fn engine_networks(request: &PrepareContainerRequest) -> EngineNetworks {
+    let most = request.local_networks.values().max();
+    most.and_then(|it| EngineNetworks::try_from(*it).ok()).unwrap_or_default()
 }
 
 /// Asks for a new task that gives the container with this id what it is to have.
 fn attach_request(id: &str, name: String, desired: PrepareContainerRequest) -> AttachRequest {
+    let engine_networks = engine_networks(&desired).into();
     let short_id = || id.chars().take(SHORT_ID).collect();
     let hostname = Some(desired.hostname).filter(|name| !name.is_empty());
     let container = ContainerSpec {
@@ -384,6 +414,7 @@ fn attach_request(id: &str, name: String, desired: PrepareContainerRequest) -> A
         container: Some(container),
         networks: desired.networks,
         attached_container: id.to_owned(),
+        engine_networks,
         ..TaskSpec::default()
     };
     AttachRequest { name, spec: Some(spec.into()), task_id: String::new() }
@@ -452,7 +483,7 @@ impl Controller for AttachedController {
         }
         Ok(match self.pid().await? {
             Some(pid) => RunState::Running { pid },
-            None => RunState::Ended(Exit { code: Some(0), error: None }),
+            None => RunState::Ended(Exit { code: Some(0), error: None, is_oom: false }),
         })
     }
 
@@ -465,7 +496,7 @@ impl Controller for AttachedController {
             Some(pid) => Some(pid),
             None => self.pid().await?,
         };
-        let pid = pid.ok_or_else(|| ExecutorError("the container has ended".into()))?;
+        let pid = pid.ok_or_else(|| ExecutorError("the container has exited".into()))?;
         let shown = self.node.engine.inspect(&self.container).await?.and_then(|it| it.hosts_path);
         self.hosts_file = shown.and_then(|shown| hosts::file(&shown, &self.container));
         let file = fs::File::open(format!("/proc/{pid}/ns/net"));
@@ -484,11 +515,11 @@ impl Controller for AttachedController {
 
     async fn start(&mut self) -> Result<u32, ExecutorError> {
         let waiting = self.node.beginning.0.lock().remove(&self.container);
-        let waiting = waiting.ok_or_else(|| ExecutorError("the container has ended".into()))?;
+        let waiting = waiting.ok_or_else(|| ExecutorError("the container has exited".into()))?;
         let Waiting { starter, dir, begun, .. } = waiting;
         let pid = starter.pid;
         fs::write(self.dir.join(PID), pid.to_string())
-            .map_err(|error| ExecutorError(format!("write the container's process: {error}")))?;
+            .map_err(|error| ExecutorError(format!("write the container's PID file: {error}")))?;
         // Why a command does not run, its user reads in the container's output.
         let gone = starter.go(&dir, starter::BEGIN_AND_TELL).await;
         let _ = begun.send(());
@@ -499,7 +530,7 @@ impl Controller for AttachedController {
         while !self.released && self.pid().await?.is_some() {
             self.node.engine.wait(&self.container).await?;
         }
-        Ok(Exit { code: Some(0), error: None })
+        Ok(Exit { code: Some(0), error: None, is_oom: false })
     }
 
     async fn shutdown(&mut self) -> Result<(), ExecutorError> {

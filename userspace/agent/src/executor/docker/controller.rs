@@ -119,7 +119,7 @@ impl DockerController {
         match timeout(STARTER_TIMEOUT, Starter::accept(&listener, command)).await {
             Ok(Ok(starter)) => Ok((id, starter)),
             Ok(Err(error)) => Err(failed(error.to_string())),
-            Err(_) => Err(failed("its first process does not call the daemon".into())),
+            Err(_) => Err(failed("its init process did not connect to the daemon".into())),
         }
     }
 
@@ -133,12 +133,15 @@ impl DockerController {
             return Ok(());
         }
         let failed = |why: &str| ExecutorError(format!("preparing container failed: {why}"));
-        let places = serde_json::to_string(&places(files)).expect("places have a JSON form");
+        let mut places = places(files);
+        super::userns::map_owners(&mut places, starter.pid)
+            .map_err(|it| failed(&it.to_string()))?;
+        let places = serde_json::to_string(&places).expect("places have a JSON form");
         let mut shim = Command::new(&self.node.options.shim_exe);
         shim.args(["shim", "--lend"]).arg(starter.pid.to_string()).arg(&self.dir).arg(places);
         shim.env_clear().stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
         let ended = timeout(STARTER_TIMEOUT, output(&mut shim, files)).await;
-        let ended = ended.map_err(|_| failed("its secrets and configs take too long"))?;
+        let ended = ended.map_err(|_| failed("timed out injecting its secrets and configs"))?;
         let ended = ended.map_err(|error| failed(&error.to_string()))?;
         if ended.status.success() {
             return Ok(());
@@ -167,7 +170,7 @@ impl DockerController {
         let own = self.container();
         let image = config(image);
         health::keep(&self.dir, container::image::health(own.healthcheck.as_ref(), Some(&image)))
-            .map_err(|error| ExecutorError(format!("keep the health check: {error}")))?;
+            .map_err(|error| ExecutorError(format!("store the health check: {error}")))?;
         let merged = container::image::merge(&own, image);
         let command = [merged.command, merged.args].concat();
         if command.is_empty() {
@@ -244,7 +247,7 @@ impl Controller for DockerController {
             Some(id) => self.namespace_of(&id).await?,
             None => None,
         };
-        namespace.ok_or_else(|| ExecutorError("the task has ended".into()))
+        namespace.ok_or_else(|| ExecutorError("the task has exited".into()))
     }
 
     async fn start(&mut self) -> Result<u32, ExecutorError> {
@@ -263,8 +266,8 @@ impl Controller for DockerController {
             match self.stand().await? {
                 RunState::Ended(exit) => return Ok(exit),
                 RunState::Absent | RunState::Created { .. } => {
-                    let error = "the task's container was removed before it told how it ended";
-                    return Ok(Exit { code: None, error: Some(error.into()) });
+                    let error = "the task's container was removed before its exit status was read";
+                    return Ok(Exit { code: None, error: Some(error.into()), is_oom: false });
                 }
                 RunState::Running { .. } => {
                     self.node.engine.wait(&self.container_id()).await?;
@@ -371,13 +374,6 @@ fn check(config: HealthConfig) -> HealthCheck {
 fn exit(state: &ContainerState) -> Exit {
     let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
     let error = state.error.clone().filter(|error| !error.is_empty());
-    let error = match (error, state.oom_killed) {
-        (Some(error), _) => Some(format!("starting container failed: {error}")),
-        (None, Some(true)) if code != Some(0) => {
-            let code = code.unwrap_or_default();
-            Some(format!("task: non-zero exit ({code}): out of memory"))
-        }
-        (None, _) => None,
-    };
-    Exit { code, error }
+    let error = error.map(|error| format!("starting container failed: {error}"));
+    Exit { code, error, is_oom: state.oom_killed == Some(true) && code != Some(0) }
 }

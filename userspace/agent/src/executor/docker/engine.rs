@@ -165,7 +165,7 @@ impl Engine {
             Error::DockerResponseServerError { status_code: status::BAD, message }
                 if message.contains(OTHER_VERSION) =>
             {
-                tracing::info!(message, "the engine was exchanged");
+                tracing::info!(message, "the Docker Engine's API version has changed");
                 *self.api.lock() = None;
                 return EngineError::Away { socket: self.socket.clone() };
             }
@@ -175,7 +175,7 @@ impl Engine {
                 (0, error.to_string())
             }
             error => {
-                tracing::debug!(%error, "the engine does not answer");
+                tracing::debug!(%error, "the Docker Engine does not respond");
                 return EngineError::Away { socket: self.socket.clone() };
             }
         };

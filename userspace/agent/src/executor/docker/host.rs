@@ -44,8 +44,7 @@ impl EngineHost {
         let unused: BTreeSet<_> = unused.into_iter().map(|volume| volume.name).collect();
         let users = self.users().await?;
         let describe = |volume: bollard::models::Volume| {
-            let created = volume.created_at.as_deref().map(chrono::DateTime::parse_from_rfc3339);
-            let created = created.and_then(|at| at.ok()?.timestamp_nanos_opt()?.try_into().ok());
+            let created = volume.created_at.as_deref().and_then(shoal_api::rfc3339::parse);
             let is_id =
                 volume.name.len() == 64 && volume.name.bytes().all(|it| it.is_ascii_hexdigit());
             Volume {

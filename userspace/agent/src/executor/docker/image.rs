@@ -27,7 +27,7 @@ pub(super) async fn pull(
     let name = reference.map_or_else(|| image.to_owned(), |reference| reference.familiar());
     match engine.pull(&name, login).await {
         Err(error) if !error.is_away() => {
-            tracing::warn!(%image, %error, "pulling the image failed; a local one is used");
+            tracing::warn!(%image, %error, "image pull failed; using the cached image");
             Ok(())
         }
         result => result,

@@ -10,9 +10,8 @@ use std::time::Duration;
 use bollard::container::LogOutput;
 use bollard::models::ContainerStateStatusEnum as Status;
 use bollard::query_parameters::LogsOptions;
-use chrono::DateTime;
 use futures::stream::{BoxStream, StreamExt as _};
-use shoal_api::{LogOptions, LogStream};
+use shoal_api::{LogOptions, LogStream, rfc3339};
 use tokio::time::sleep;
 
 use super::engine::{Engine, EngineError, pid};
@@ -195,8 +194,7 @@ impl Following {
 /// When a line was written, and the line.
 fn split(line: &[u8]) -> Option<(u64, &[u8])> {
     let space = line.iter().position(|byte| *byte == b' ')?;
-    let time = DateTime::parse_from_rfc3339(std::str::from_utf8(&line[..space]).ok()?).ok()?;
-    Some((u64::try_from(time.timestamp_nanos_opt()?).ok()?, &line[space + 1..]))
+    Some((rfc3339::parse(std::str::from_utf8(&line[..space]).ok()?)?, &line[space + 1..]))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod log_config;
 mod logs;
 mod spec;
 mod starter;
+mod userns;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -103,7 +104,7 @@ impl Docker {
         let node = Arc::clone(&self.node);
         self.chores.spawn(async move {
             if let Err(error) = node.sweep().await {
-                tracing::warn!(%error, "containers of former tasks may be left");
+                tracing::warn!(%error, "failed to remove orphaned task containers");
             }
         });
     }
@@ -145,7 +146,7 @@ impl Node {
         for (container_id, task_id) in containers {
             // A task's directory is there before its containers, and goes after them.
             if !self.options.tasks_dir.join(&task_id).exists() {
-                tracing::info!(task.id = %task_id, %container_id, "a former task's container goes");
+                tracing::info!(task.id = %task_id, %container_id, "removing an orphaned task container");
                 patiently(None, || self.engine.remove(&container_id)).await?;
             }
         }

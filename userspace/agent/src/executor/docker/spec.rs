@@ -74,7 +74,11 @@ pub(super) fn body(
         pull_options: _,
         healthcheck: _,
     } = &container;
-    let mounts = mounts.iter().map(|it| mount(it, &container, &options.state_dir, api));
+    // An engine cannot create a mount point in a read-only directory.
+    let implied =
+        Vec::from_iter(api_socket::implied(&container).filter(|it| Path::new(&it.source).exists()));
+    let mounts =
+        mounts.iter().chain(&implied).map(|it| mount(it, &container, &options.state_dir, api));
     let mut mounts = mounts.collect::<Result<Vec<_>, _>>()?;
     // The spec's come in place of ours.
     let is_taken = |mount: &Mount| mounts.iter().any(|told| told.target == mount.target);
@@ -226,7 +230,7 @@ pub(super) fn mount(
             if source.is_ok_and(|source| source.starts_with(state_dir)) {
                 return Err(ExecutorError(format!(
                     "invalid mount config for type \"bind\": bind source path is in the daemon's \
-                     own directory: {}",
+                     state directory: {}",
                     mount.source
                 )));
             }

@@ -2,7 +2,7 @@
 //!
 //! An engine makes a container's network namespace only with the first process in it. So that
 //! process is ours: it calls the daemon, waits for its word, and becomes the task
-//! (`bin/shoal-starter.rs`). In the container it is a file in `/dev`, which the engine makes anew
+//! ([`STARTER`]). In the container it is a file in `/dev`, which the engine makes anew
 //! for each, so that nothing is left in an image.
 
 use std::fs;
@@ -12,6 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
+use shoal_shim::STARTER;
 use shoal_shim::protocol::{STARTER_SOCKET, STARTER_SOCKET_INSIDE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
@@ -20,6 +21,9 @@ use tokio::net::{UnixListener, UnixStream};
 pub(super) const PROGRAM: &str = "/dev/shoal/start";
 /// The program on this host, beside the tasks' directories.
 const FILE: &str = "starter";
+/// A hard link to the socket, which stays after the start: for `docker cp`, the engine needs the
+/// source of every mount.
+const MOUNT_SOURCE: &str = "starter.mount";
 
 /// What the program hears: its command begins, and the daemon says why it does not run.
 pub(super) const BEGIN: u8 = 0;
@@ -27,9 +31,6 @@ pub(super) const BEGIN: u8 = 0;
 const REFUSED: u8 = 1;
 /// Its command begins, and the program itself says why it does not run.
 pub(super) const BEGIN_AND_TELL: u8 = 2;
-
-/// For the CPU that this daemon was built for.
-static STARTER: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/starter"));
 
 /// A container's first process, which waits to become the task.
 #[derive(Debug)]
@@ -43,7 +44,7 @@ pub(super) struct Starter {
 
 /// What a container has to see, with where that is on this host.
 pub(super) fn mounts(state_dir: &Path, task_dir: &Path) -> [(PathBuf, &'static str); 2] {
-    [(state_dir.join(FILE), PROGRAM), (task_dir.join(STARTER_SOCKET), STARTER_SOCKET_INSIDE)]
+    [(state_dir.join(FILE), PROGRAM), (task_dir.join(MOUNT_SOURCE), STARTER_SOCKET_INSIDE)]
 }
 
 /// Puts the program where containers find it, unless it is there.
@@ -64,10 +65,13 @@ pub(super) fn install(state_dir: &Path, task_dir: &Path) -> io::Result<()> {
 
 /// Waits for the call of a container that is yet to be made.
 pub(super) fn listen(task_dir: &Path) -> io::Result<UnixListener> {
-    let path = task_dir.join(STARTER_SOCKET);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
+    let [path, link] = [STARTER_SOCKET, MOUNT_SOURCE].map(|name| task_dir.join(name));
+    let new_link = link.with_extension("new");
+    for stale in [&path, &new_link] {
+        match fs::remove_file(stale) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
     }
     // A socket's address holds 108 bytes, a path more: the directory goes in by descriptor.
     let dir = fs::File::open(task_dir)?;
@@ -75,6 +79,8 @@ pub(super) fn listen(task_dir: &Path) -> io::Result<UnixListener> {
         UnixListener::bind(format!("/proc/self/fd/{}/{STARTER_SOCKET}", dir.as_raw_fd()))?;
     // The task's user calls, whoever that is.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;
+    fs::hard_link(path, &new_link)?;
+    fs::rename(new_link, link)?;
     Ok(listener)
 }
 
@@ -101,7 +107,7 @@ impl Starter {
     /// # Errors
     /// Why it could not, in Docker's words.
     pub(super) async fn go(mut self, task_dir: &Path, how: u8) -> Result<(), String> {
-        let lost = |error: io::Error| format!("the container does not answer: {error}");
+        let lost = |error: io::Error| format!("the container does not respond: {error}");
         // First, so that no daemon after this one starts a second task for one that has begun.
         fs::remove_file(task_dir.join(STARTER_SOCKET)).map_err(lost)?;
         self.stream.write_all(&[how]).await.map_err(lost)?;
@@ -185,7 +191,7 @@ mod tests {
         drop(caller);
         assert!(waits(&dir));
         let error = starter.go(&dir, BEGIN).await.unwrap_err();
-        assert!(error.starts_with("the container does not answer: "), "{error}");
+        assert!(error.starts_with("the container does not respond: "), "{error}");
         assert!(!waits(&dir));
     }
 }

@@ -18,11 +18,11 @@ use tokio::time::timeout;
 
 use super::Runtimes;
 use super::pieces::{PIECE_BYTES, Reader, Writer};
-use crate::eviction::room_bytes;
 use crate::executor::docker::host::{EngineHost, MOUNTING};
 use crate::executor::native::volumes::{
     Store, Users, VolumeError, blocking, check_name, failed, is_local, scratch_name, swap_in,
 };
+use crate::host::eviction::room_bytes;
 
 /// Pieces that wait between the network and the disk.
 const QUEUE: usize = 4;
@@ -97,7 +97,7 @@ impl Runtimes {
             let (scratch, archive) = (scratch_name(), Reader::new(queue));
             let imported = place.import(&scratch, archive, replace, || caller.is_closed()).await;
             if let Err(error) = place.discard(scratch).await {
-                tracing::warn!(%error, "files of an import are left until the daemon restarts");
+                tracing::warn!(%error, "failed to delete the files of an import; retrying at the next start");
             }
             let _ = caller.send(imported);
         });

@@ -46,7 +46,7 @@ impl Cgroups {
     /// Makes the root; says once in the log when there can be none.
     pub(super) fn open(root: Option<PathBuf>) -> Self {
         let Some(root) = root else {
-            tracing::warn!("no cgroup root is set: tasks run without cgroups of their own");
+            tracing::warn!("no cgroup root is set: tasks run without dedicated cgroups");
             return Self { trees: None };
         };
         match make_root(&root) {
@@ -58,7 +58,7 @@ impl Cgroups {
             Err(error) => {
                 tracing::warn!(
                     root = %root.display(), %error,
-                    "no cgroup version 2 tree: tasks run without cgroups of their own"
+                    "no cgroup v2 hierarchy: tasks run without dedicated cgroups"
                 );
                 Self { trees: None }
             }
@@ -83,7 +83,7 @@ impl Cgroups {
                 .map_or(Ok(Vec::new()), |controller| Err(missing(controller)));
         };
         let task = trees.root.join(task_id);
-        fs::create_dir_all(&task).map_err(|error| failed("make", &task, &error))?;
+        fs::create_dir_all(&task).map_err(|error| failed("create", &task, &error))?;
         let mut made = vec![task.clone()];
         for controller in controllers {
             let (directory, version) = if trees.enable(controller) {
@@ -92,7 +92,7 @@ impl Cgroups {
                 let old = trees.old.get(controller).ok_or_else(|| missing(controller))?;
                 (old.join(task_id), Version::One)
             };
-            fs::create_dir_all(&directory).map_err(|error| failed("make", &directory, &error))?;
+            fs::create_dir_all(&directory).map_err(|error| failed("create", &directory, &error))?;
             for setting in limits.settings(controller, version)? {
                 apply(&directory, &setting)?;
             }
@@ -155,7 +155,7 @@ impl Trees {
             if !lists(directory, "cgroup.subtree_control") {
                 let file = directory.join("cgroup.subtree_control");
                 if let Err(error) = fs::write(&file, format!("+{controller}")) {
-                    tracing::warn!(file = %file.display(), controller, %error, "no controller");
+                    tracing::warn!(file = %file.display(), controller, %error, "cgroup controller unavailable");
                     return false;
                 }
             }

@@ -27,7 +27,7 @@ use crate::executor::MemoryFile;
 /// Before the launcher is asked again that has too much to do.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
-const ENDED: &str = "the process that starts tasks ended; the daemon's log says why";
+const ENDED: &str = "the task launcher exited; see the daemon's log";
 
 /// The process, from the first task on.
 #[derive(Debug)]
@@ -121,9 +121,9 @@ impl Launcher {
                 Ok(Output { status, .. }) if status.success() => {}
                 Ok(Output { status, stderr, .. }) => {
                     let said = String::from_utf8_lossy(&stderr);
-                    warn!(%status, said = said.trim(), "the process that starts tasks ended");
+                    warn!(%status, said = said.trim(), "the task launcher exited");
                 }
-                Err(error) => warn!(%error, "the process that starts tasks is not heard"),
+                Err(error) => warn!(%error, "failed to read from the task launcher"),
             }
         });
         Ok(socket)

@@ -121,7 +121,7 @@ impl Limits {
             (Some(value), Version::One) => set("memory.swappiness", value.to_string(), true),
             (Some(_), Version::Two) => {
                 return Err(ExecutorError(
-                    "native executor: cgroups of version 2 know no memory swappiness".into(),
+                    "native executor: cgroup v2 does not support memory swappiness".into(),
                 ));
             }
         }

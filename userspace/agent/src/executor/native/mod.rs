@@ -176,12 +176,7 @@ impl NativeController {
     /// How the task ended, with what its cgroup knows of it.
     fn ended(&self, exit: protocol::Exit) -> Exit {
         let failed = exit.code != 0 && exit.error.is_none();
-        let mut ended = Exit::from(exit);
-        if failed && self.cgroups.out_of_memory(&self.task.id) {
-            let code = ended.code.unwrap_or_default();
-            ended.error = Some(format!("task: non-zero exit ({code}): out of memory"));
-        }
-        ended
+        Exit { is_oom: failed && self.cgroups.out_of_memory(&self.task.id), ..exit.into() }
     }
 
     /// Removes what the task wrote.
@@ -189,12 +184,12 @@ impl NativeController {
         let dir = self.dir.clone();
         let removed = tokio::task::spawn_blocking(move || volumes::remove_own(&dir)).await;
         let removed = removed.map_err(io::Error::other).flatten();
-        removed.map_err(|error| failed("remove what the task wrote", &error))
+        removed.map_err(|error| failed("remove the task's writable layer", &error))
     }
 
     async fn ask(&self, request: Request) -> Result<Reply, ExecutorError> {
         let reply = self.client.ask(request).await;
-        reply.map_err(|error| ExecutorError(format!("the task's shim does not answer: {error}")))
+        reply.map_err(|error| ExecutorError(format!("the task's shim does not respond: {error}")))
     }
 
     /// Sends a signal; a task that has ended needs none.
@@ -291,7 +286,7 @@ impl Controller for NativeController {
         let launched =
             tokio::time::timeout(PREPARE_TIMEOUT, self.launcher.launch(&self.dir, files))
                 .await
-                .map_err(|_| ExecutorError("the task's shim did not get ready".into()))?
+                .map_err(|_| ExecutorError("the task's shim did not become ready".into()))?
                 .map_err(|error| failed("start the task's shim", &error))?;
         launched.map_err(|why| ExecutorError(format!("preparing container failed: {why}")))
     }
@@ -303,7 +298,7 @@ impl Controller for NativeController {
         // The process had not been waited for a moment later, so the number was still its own.
         let reply = self.ask(Request::Status).await?;
         match reply.stage {
-            Stage::Exited => Err(ExecutorError("the task has ended".into())),
+            Stage::Exited => Err(ExecutorError("the task has exited".into())),
             Stage::Created | Stage::Running => Ok(file.into()),
         }
     }
@@ -324,8 +319,8 @@ impl Controller for NativeController {
             match self.inspect().await? {
                 RunState::Ended(exit) => return Ok(exit),
                 RunState::Absent => {
-                    let error = "the task's shim died before it could tell how the task ended";
-                    return Ok(Exit { code: None, error: Some(error.into()) });
+                    let error = "the task's shim died before it recorded the exit status";
+                    return Ok(Exit { code: None, error: Some(error.into()), is_oom: false });
                 }
                 RunState::Created { .. } | RunState::Running { .. } => {
                     tokio::time::sleep(client::POLL_INTERVAL).await;
@@ -369,7 +364,7 @@ impl Controller for NativeController {
 impl From<protocol::Exit> for Exit {
     fn from(exit: protocol::Exit) -> Self {
         let error = exit.error.map(|error| format!("starting container failed: {error}"));
-        Self { code: Some(exit.code), error }
+        Self { code: Some(exit.code), error, is_oom: false }
     }
 }
 

@@ -11,8 +11,8 @@ use shoal_shim::protocol::{self, Propagation, Source, VOLUMES};
 
 use super::log_config::CONTAINERS;
 use super::volumes::Mounted;
-use crate::disk::make_private;
 use crate::executor::{ExecutorError, api_socket};
+use crate::task_state::disk::make_private;
 
 /// Where a Docker Engine keeps its data.
 const DATA_ROOT: &str = "/var/lib/docker";
@@ -48,6 +48,9 @@ pub(super) fn all(
             }
         };
         mounts.push(protocol::Mount { target, read_only: mount.read_only || read_only, source });
+    }
+    for socket in api_socket::implied(container) {
+        mounts.extend(bind(&socket, container, state_dir)?);
     }
     Ok(mounts)
 }
@@ -89,7 +92,7 @@ pub(super) fn bind(
         };
     };
     if path.starts_with(state_dir) {
-        return Err(invalid("bind source path is in the daemon's own directory"));
+        return Err(invalid("bind source path is in the daemon's state directory"));
     }
     let propagation = match mount.propagation() {
         BindPropagation::Rprivate | BindPropagation::Private => Propagation::Private,

@@ -24,8 +24,6 @@ use crate::files;
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// What Docker stops a container with.
 const SIGTERM: i32 = 15;
-/// The capability to look into and change other processes.
-const SYS_PTRACE: u32 = 19;
 /// Capabilities that a task has without `--cap-add`: Docker's.
 const DEFAULT_CAPABILITIES: [u32; 14] = [
     0,  // chown
@@ -245,10 +243,6 @@ fn capabilities(container: &ContainerSpec) -> Result<(u64, u64), ExecutorError> 
         // What is added counts, also beside the same that is dropped.
         (add, drop) => (default & !drop | add, add),
     };
-    if container.init.unwrap_or_default() && wanted & 1 << SYS_PTRACE != 0 {
-        // It could take the daemon's executable from the init, and write to it.
-        return Err(unsupported("an init beside the capability SYS_PTRACE"));
-    }
     Ok((wanted, needed))
 }
 
@@ -287,11 +281,6 @@ fn sysctls(
 
 fn refusal(text: &str) -> ExecutorError {
     ExecutorError(text.to_owned())
-}
-
-/// What a later release may do.
-fn unsupported(what: &str) -> ExecutorError {
-    ExecutorError(format!("native executor: {what} is not supported yet"))
 }
 
 #[cfg(test)]
@@ -358,7 +347,7 @@ mod tests {
             assert_eq!(directory(&reference, &state), Err(ExecutorError(missing)));
             let mount = Mount { source: path.display().to_string(), ..Mount::default() };
             let error = mounts::bind(&mount, &ContainerSpec::default(), &state).unwrap_err().0;
-            assert!(error.contains("is in the daemon's own directory"), "{error}");
+            assert!(error.contains("is in the daemon's state directory"), "{error}");
         }
         std::fs::remove_file(link).unwrap();
     }
@@ -370,10 +359,6 @@ mod tests {
         check_spec(
             |it| it.cap_add = vec!["CAP_FLY".into()],
             "invalid CapAdd: unknown capability: \"CAP_FLY\"",
-        );
-        check_spec(
-            |it| (it.init, it.cap_add) = (Some(true), vec!["ALL".into()]),
-            "native executor: an init beside the capability SYS_PTRACE is not supported yet",
         );
         check_spec(
             |it| it.sysctls = [("kernel.panic".into(), "1".into())].into(),

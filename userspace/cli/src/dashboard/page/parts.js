@@ -170,5 +170,5 @@ export function logs(all, tasks) {
       h('time', show.clock(it.Time)), h('span.note', names.get(it.TaskID)), h('span', show.plain(it.Text)));
   return [all.Warning && empty(all.Warning),
     all.Lines.length ? h('div.log', { tabindex: 0, 'data-tail': '', role: 'log', 'aria-live': 'off' }, all.Lines.map(line))
-      : empty('These tasks have written nothing.')];
+      : empty('These tasks have no log output.')];
 }

@@ -16,13 +16,14 @@ function listed(list, { sort = '', reverse = '', filter = '', offset = 0 }) {
     [`${list}.filter`]: filter, [`${list}.offset`]: offset };
 }
 
-function replicas({ RunningTasks, DesiredTasks, Mode, Update, Autoscale, Options }) {
+function replicas({ RunningTasks, DesiredTasks, Backends, Mode, Update, Autoscale, Options }) {
   const isShort = RunningTasks < DesiredTasks && !Mode.endsWith('job');
   const isCanary = Update?.Canary && Update.State === 'updating';
   const state = isCanary ? `canary ${Options.canary}` : Update?.State.replace('_', ' ');
   return [
     h('span.count', { class: isShort && (RunningTasks ? 'warn' : 'bad') },
       `${show.whole(RunningTasks)}/${show.whole(DesiredTasks)}`),
+    Backends && badge(`${Backends.Ready}/${Backends.Total} external`, Backends.Ready < Backends.Total ? 'bad' : undefined),
     Update?.Unfinished && badge(state, state.endsWith('paused') ? 'bad' : 'accent'),
     Autoscale && badge(Update?.Unfinished && !Update.Canary ? 'auto on hold' : `auto ${Autoscale.Min}–${Autoscale.Max}`),
   ];

@@ -73,7 +73,7 @@ pub async fn run(client: &Client, archive: Archive) -> Result<()> {
     read?;
     if !missing.is_empty() {
         bail!(
-            "{} of {} nodes have not got the images: {}",
+            "{} of {} nodes did not receive the images: {}",
             missing.len(),
             nodes.len(),
             missing.join(", ")
@@ -91,7 +91,7 @@ async fn pass_on(mut archive: Archive, senders: Vec<mpsc::Sender<Piece>>) -> Res
             Err(error) => {
                 // Nobody must take what came until now for the whole.
                 for sender in &senders {
-                    let _ = sender.send(Err(io::Error::other("the archive broke off"))).await;
+                    let _ = sender.send(Err(io::Error::other("the archive is truncated"))).await;
                 }
                 return Err(error);
             }
@@ -115,7 +115,7 @@ async fn load(mut api: NodeApi, pieces: mpsc::Receiver<Piece>) -> Result<String>
     let lines = api.call(request.body(body)?, feed(pieces, sender)).await?;
     let mut told = String::new();
     for line in serde_json::Deserializer::from_slice(&lines).into_iter::<Value>() {
-        let line = line.context("the node answers with no JSON")?;
+        let line = line.context("the node's response is not JSON")?;
         if let Some(error) = line["error"].as_str() {
             bail!("{}", terminal(error));
         }

@@ -99,14 +99,14 @@ fn each_field_that_is_not_carried_over_is_named_even_an_unknown_one() {
         "configs": [{ "Spec": { "Name": "motd", "Data": "aGVsbG8=", "New": [1] } }],
     }));
     let expected = [
-        "network back: not carried over: IPAM.Driver",
-        "secret key: not carried over: Spec.Driver",
-        "config motd: not carried over: Spec.New",
-        "service shop_web: not carried over: New, Spec.EndpointSpec.Ports, \
+        "network back: not migrated: IPAM.Driver",
+        "secret key: not migrated: Spec.Driver",
+        "config motd: not migrated: Spec.New",
+        "service shop_web: not migrated: New, Spec.EndpointSpec.Ports, \
          Spec.TaskTemplate.ContainerSpec.Mounts[0].TmpfsOptions.New, \
          Spec.TaskTemplate.ContainerSpec.Privileges.Seccomp, \
-         Spec.TaskTemplate.ContainerSpec.StopGracePeriod, \
-         Spec.TaskTemplate.New, Spec.TaskTemplate.Resources.MemorySwappiness",
+         Spec.TaskTemplate.ContainerSpec.StopGracePeriod, Spec.TaskTemplate.New, \
+         Spec.TaskTemplate.Resources.MemorySwappiness",
     ];
     assert_eq!(moved.notes(), expected);
     assert_eq!(moved.services().len(), 1);
@@ -175,7 +175,8 @@ fn what_the_new_cluster_chooses_anew_has_a_note() {
     ingress["IPAM"] = json!({ "Config": [{ "Subnet": "10.9.0.0/16" }] });
     let moved = Moved::of(json!({ "services": [web], "networks": [ingress, network("", "back")] }));
     let notes = moved.notes().join("\n");
-    for words in ["network ingress: not carried over", "alias web on network back", "port 80"] {
+    for words in ["network ingress: not migrated", "alias web is added on network back", "port 80"]
+    {
         assert!(notes.contains(words), "{notes}");
     }
     assert_eq!(moved.calls().len(), 2);

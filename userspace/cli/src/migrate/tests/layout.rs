@@ -145,7 +145,7 @@ fn a_swarm_becomes_commands_in_their_order() {
         ["# - ", "#   ", "need ", "skip ", "shoal "].iter().any(|it| line.starts_with(it))
     };
     let expected = [
-        "# - service web: it is others_web now",
+        "# - service web: renamed to others_web",
         "need ./secrets/key secret key",
         "need ./configs/motd config motd",
         "need others.yml",

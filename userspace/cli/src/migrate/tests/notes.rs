@@ -86,9 +86,9 @@ fn only_a_network_with_names_is_said_to_resolve_the_old_one() {
         "networks": [network("", "back"), network("", "host")],
     }));
     let expected = [
-        "service back: it is others_back now; its networks still resolve the old name",
-        "service host: it is others_host now",
-        "service solo: it is others_solo now",
+        "service back: renamed to others_back; its networks still resolve the old name",
+        "service host: renamed to others_host",
+        "service solo: renamed to others_solo",
     ];
     assert_eq!(moved.notes()[..3], expected);
 }

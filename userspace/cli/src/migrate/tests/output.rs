@@ -25,8 +25,8 @@ fn a_link_in_the_place_of_the_directory_is_refused() {
     let target = moved.0.path().join("target");
     std::os::unix::fs::symlink(&target, moved.out()).unwrap();
     let refusal = || moved.migrate(json!({})).unwrap_err().to_string();
-    assert!(refusal().contains("is there already"), "{}", refusal());
+    assert!(refusal().contains("already exists"), "{}", refusal());
     fs::create_dir(&target).unwrap();
-    assert!(refusal().contains("is there already"), "{}", refusal());
+    assert!(refusal().contains("already exists"), "{}", refusal());
     assert_eq!(tree(&target), [] as [PathBuf; 0]);
 }

@@ -46,7 +46,7 @@ fn a_second_run_skips_what_exists_and_needs_no_files_for_it() {
     let second = moved.run(&cluster, "");
     assert!(second.succeeded, "{second:?}");
     assert_eq!(second.names(), ["front", "blog", "shop"]);
-    let skipped = second.said.lines().filter_map(|it| it.strip_suffix(" exists already: skipped"));
+    let skipped = second.said.lines().filter_map(|it| it.strip_suffix(" already exists: skipped"));
     let expected = ["secret key2", "secret key", "config motd", "network back"];
     assert_eq!(skipped.collect::<Vec<_>>(), expected);
 }

@@ -99,7 +99,7 @@ mod tests {
                 Some(BypassReport::new([(2, BypassState::Blocked)], Received::default()));
             let mut findings = [vec![(State::Ok, String::new())]];
             assert_eq!(annotate(&nodes, &[told], &mut findings).is_some(), why.is_empty());
-            let text = format!("; vxlan to host-b{why} (bypass probes do not return)");
+            let text = format!("; vxlan to host-b{why} (bypass probes get no response)");
             assert_eq!(findings[0], [(State::Ok, text)]);
         }
     }

@@ -43,15 +43,15 @@ pub(super) fn examine(
             }
             findings.extend(names(&report.narrow).map(|names| {
                 let finding = format!(
-                    "its longest encrypted packets are lost on the way to {names}: lower the MTU of \
-                     the nodes' data path interfaces to that of the path"
+                    "its full-size encrypted packets are dropped on the path to {names}: lower the \
+                     MTU of the nodes' data path interfaces to that of the path"
                 );
                 (State::Late, finding)
             }));
         }
         let why = &progress.holds_up_encryption;
         if !why.is_empty() && findings.len() == before {
-            findings.push((State::Late, format!("a change of encryption waits for it: {why}")));
+            findings.push((State::Late, format!("it blocks an encryption change: {why}")));
         }
     }
 }
@@ -66,7 +66,9 @@ pub(super) fn spans_the_internet(nodes: &[Node], now: &Encryption) -> bool {
 pub(super) fn note(node: &Node, now: &Encryption) -> Option<String> {
     let note = match now.phase() {
         _ if now.port == 0 => return None,
-        _ if !node.has_wireguard() => "has no WireGuard, so it gets no tasks of encrypted networks",
+        _ if !node.has_wireguard() => {
+            "lacks WireGuard support, so tasks on encrypted networks are not scheduled on it"
+        }
         EncryptionPhase::Send | EncryptionPhase::Enforce => "encrypts all traffic to other nodes",
         EncryptionPhase::Off | EncryptionPhase::Prepare => "encrypts only encrypted networks",
     };

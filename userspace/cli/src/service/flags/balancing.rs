@@ -14,8 +14,7 @@ pub struct Flags {
     /// overloads them: node, node.labels.KEY, or none [default: none].
     #[arg(long, value_name = "LOCALITY", value_parser = balancing::prefer)]
     prefer: Option<String>,
-    /// Time in which a new task's share of connections grows to its full size, or none [default:
-    /// none].
+    /// Ramp-up period until a new task gets its full share of connections, or none [default: none].
     #[arg(long, value_name = "DURATION", value_parser = balancing::slow_start)]
     slow_start: Option<u64>,
     /// Give this and later updates only a share of new connections, such as 5%, until `service
@@ -26,8 +25,8 @@ pub struct Flags {
     /// 1%; or none [default: none].
     #[arg(long, value_name = "PERCENT", value_parser = max_failures)]
     canary_max_failures: Option<MaxFailures>,
-    /// Send no new connections to tasks that serve much worse than the others: on or off [default:
-    /// on].
+    /// Send no new connections to tasks that perform much worse than the others: on or off
+    /// [default: on].
     #[arg(long = "outlier-ejection", value_name = "MODE", value_parser = balancing::is_off)]
     no_outlier_ejection: Option<bool>,
 }

@@ -7,10 +7,10 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Later {
     /// Plugins that hold secrets.
-    #[error("is not supported yet: the managers keep secrets themselves")]
+    #[error("is not supported yet: secrets are stored in the Raft store")]
     Driver,
     /// What only Windows has.
-    #[error("is not supported: it means something on Windows only")]
+    #[error("is not supported: it applies only to Windows")]
     Windows,
 }
 

@@ -129,8 +129,8 @@ lists! {
     /// Add a bind mount, volume or tmpfs: type=bind,source=/srv,target=/data,readonly.
     mounts: "mount", "mount-add" => Mount, mount, "MOUNT";
         "mount-rm" => String, any, "TARGET";
-    /// Give the tasks a device of their node: /dev/fuse, /dev/sdb:/dev/xvdb:r, or a CDI name such
-    /// as nvidia.com/gpu=all.
+    /// Add a host device to the tasks: /dev/fuse, /dev/sdb:/dev/xvdb:r, or a CDI name such as
+    /// nvidia.com/gpu=all.
     devices: "device", "device-add" => Device, Device::from_str, "DEVICE";
         "device-rm" => String, any, "DEVICE";
     /// Mount a secret as a file in /run/secrets: key, or
@@ -156,7 +156,7 @@ lists! {
     /// [default: allow all].
     allow_from: "allow-from", "allow-from-add" => IpNetwork, parse::network, "NETWORK";
         "allow-from-rm" => IpNetwork, parse::network, "NETWORK";
-    /// Drop traffic to published ports from this address or CIDR, even if --allow-from has it.
+    /// Drop traffic to published ports from this address or CIDR, even if --allow-from matches it.
     /// Repeatable.
     deny_from: "deny-from", "deny-from-add" => IpNetwork, deny_list::network, "NETWORK";
         "deny-from-rm" => IpNetwork, deny_list::network, "NETWORK";
@@ -201,7 +201,7 @@ impl Removed {
         let unmatched = self.each().into_iter().filter(|(one, ..)| without(one) == unchanged);
         let warnings = unmatched.map(|(_, flag, value)| {
             let (value, why) = value.described();
-            format!("--{flag} {value} removes nothing: {why}")
+            format!("--{flag} {value} has no effect: {why}")
         });
         warnings.collect()
     }

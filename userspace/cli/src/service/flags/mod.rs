@@ -7,6 +7,7 @@
 //! Source: docker/cli, cli/command/service/{opts,update}.go.
 
 pub mod autoscale;
+pub mod backends;
 pub mod balancing;
 pub mod container;
 pub mod health;
@@ -141,7 +142,7 @@ impl WaitPolicy {
     pub async fn over(self) -> anyhow::Error {
         let Some((end, limit)) = self.end else { return std::future::pending().await };
         tokio::time::sleep_until(end).await;
-        anyhow::anyhow!("not converged after {limit:?}; what was changed so far goes on")
+        anyhow::anyhow!("not converged after {limit:?}; the rollout continues in the background")
     }
 }
 

@@ -6,14 +6,14 @@ use shoal_api::{ReadinessCheck, ServiceSpec, readiness};
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[group(skip)]
 pub struct Flags {
-    /// Send traffic only to tasks that pass this check, which stops no task: tcp, tcp:PORT,
-    /// http:PORT/PATH, or none [default: none].
+    /// Send traffic only to tasks that pass this readiness check, which never stops a task: tcp,
+    /// tcp:PORT, http:PORT/PATH, or none [default: none; tcp for external backends].
     #[arg(long, value_name = "CHECK", value_parser = readiness::probe)]
     ready: Option<String>,
-    /// Time between readiness checks [default: 1s].
+    /// Time between readiness checks [default: 1s; 500ms for external backends].
     #[arg(long, value_name = "DURATION", value_parser = readiness::period)]
     ready_interval: Option<u64>,
-    /// Timeout of one readiness check [default: 1s].
+    /// Timeout of one readiness check [default: 1s; 500ms for external backends].
     #[arg(long, value_name = "DURATION", value_parser = readiness::period)]
     ready_timeout: Option<u64>,
     /// Consecutive failures that make a task not ready [default: 2].

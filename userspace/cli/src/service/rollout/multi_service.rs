@@ -78,7 +78,13 @@ async fn follow(
     }
     let mut waiting: Vec<(Awaited, Watch)> = services.into_iter().map(watch).collect();
     let mut interval = PollInterval::default();
-    let (mut answered, mut failed) = (Instant::now(), Vec::new());
+    let (mut failed, mut stopped) = (Vec::new(), Vec::new());
+    for (awaited, _) in waiting.iter().filter(|(it, _)| it.changed) {
+        failed.extend(
+            super::backends::wait(client, &awaited.service).await.err().map(|it| it.to_string()),
+        );
+    }
+    let mut answered = Instant::now();
     while !waiting.is_empty() {
         interval.tick().await;
         let ids: Vec<&str> = waiting.iter().map(|(it, _)| it.service.id.as_str()).collect();
@@ -124,7 +130,7 @@ async fn follow(
                 false => progress.tell(&format!("{name}: {line}")),
             }
             if has_failed {
-                failed.push(format!("service {name}: {line}"));
+                stopped.push((awaited.service.clone(), format!("service {name}: {line}")));
             }
             if stays || has_failed {
                 left.insert(name.to_owned(), line);
@@ -134,11 +140,10 @@ async fn follow(
             stays
         });
     }
-    anyhow::ensure!(
-        failed.is_empty(),
-        "{}\n`shoal service ps SERVICE` and `shoal service logs SERVICE` show more",
-        failed.join("\n")
-    );
+    for (service, line) in stopped {
+        failed.extend([line, super::failure::explain(client, &service).await]);
+    }
+    anyhow::ensure!(failed.is_empty(), failed.join("\n"));
     Ok(())
 }
 
@@ -149,12 +154,12 @@ fn tell(convergence: &Convergence, next: &Next) -> (Result<String, String>, bool
     let line = match next {
         Next::Done => return (Ok(convergence.verdict()), false),
         Next::Nowhere => {
-            let line = "no node fits it, and its tasks start as soon as one does";
+            let line = "no suitable node; its tasks start as soon as one is available";
             let why =
                 convergence.nowhere.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
             return (Ok(format!("{line}{why}")), false);
         }
-        Next::Watch(_) => format!("{count}, which are watched"),
+        Next::Watch(_) => format!("{count}, verifying that they are stable"),
         _ => match convergence.refusing.as_ref().or(convergence.stuck.as_ref()) {
             Some(reason) => format!("{count} ({})", reason.replace('\n', " ")),
             None => count.to_owned(),
@@ -189,14 +194,19 @@ mod tests {
         };
         let some = Convergence { done: 1, wanted: Some(3), ..Convergence::default() };
         check(&some, Next::Wait, "1 out of 3 tasks", true);
-        check(&some, Next::Watch(Duration::ZERO), "1 out of 3 tasks, which are watched", true);
+        check(
+            &some,
+            Next::Watch(Duration::ZERO),
+            "1 out of 3 tasks, verifying that they are stable",
+            true,
+        );
         check(&some, Next::Done, "converged", false);
         let err = "nothing listens on port 80".to_owned();
         let places = vec![PlaceState { place: Place::Slot(1), state: TaskState::Running, err }];
         let deaf = Convergence { places, ..some.clone() };
         check(&deaf, Next::Done, "converged, but nothing listens on port 80", false);
         let nowhere = Convergence { nowhere: Some("n1 is down".into()), ..Convergence::default() };
-        let told = "no node fits it, and its tasks start as soon as one does (n1 is down)";
+        let told = "no suitable node; its tasks start as soon as one is available (n1 is down)";
         check(&nowhere, Next::Nowhere, told, false);
         let stuck = Convergence { stuck: Some("no suitable\nnode".into()), ..some };
         check(&stuck, Next::Wait, "1 out of 3 tasks (no suitable node)", true);

@@ -12,12 +12,12 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use serde_json::Value;
 use shoal_api::{Network, TaskDetails};
+use shoal_docker_model::filter::Filters;
 
 use crate::body::{ok, whole};
 use crate::daemon::Daemon;
 use crate::engine::{Line, object};
 use crate::error::Error;
-use crate::filters::Filters;
 use crate::native::containers;
 use crate::native::inventory::{self, Container, Depth};
 use crate::native::selection::{AGENT_FILTERS, AgentSelection, limit};
@@ -33,7 +33,7 @@ async fn line(daemon: &Daemon) -> Option<Line> {
 }
 
 fn unreadable() -> Error {
-    let message = "the Docker Engine's answer cannot be read".to_owned();
+    let message = "the Docker Engine's response cannot be read".to_owned();
     Error { status: StatusCode::BAD_GATEWAY, message }
 }
 
@@ -45,7 +45,7 @@ pub async fn list(
     let Some(line) = line(&daemon).await else {
         return containers::list(State(daemon), query).await;
     };
-    let mut filters = Filters::read(&query, &[])?;
+    let mut filters = Filters::read(query.get("filters"), &[])?;
     let agents = filters.split_off(&AGENT_FILTERS);
     let (selection, limit) = (AgentSelection::new(&agents)?, limit(&query)?);
     if agents != Filters::default() {

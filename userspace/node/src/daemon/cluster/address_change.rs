@@ -48,7 +48,9 @@ impl Cluster {
                     (Record { advertise_interface, ..record }, self.vault().await);
                 self.stop().await;
                 if let Err(error) = self.go_on(record, vault).await {
-                    return End::Failed(sentence(&error.context("cannot move to a new address")));
+                    return End::Failed(sentence(
+                        &error.context("failed to change the node's IP address"),
+                    ));
                 }
             }
         }

@@ -135,7 +135,7 @@ impl Cluster {
             if let Some(had) = had.filter(|_| !is_named) {
                 anyhow::ensure!(
                     !advertise::is_premature(had, new, &addresses),
-                    "{had} is not configured yet, and {new} cannot take its place"
+                    "{had} is not configured yet, and {new} cannot replace it"
                 );
             }
             // An address that the host had itself is not public now: its interface is late.
@@ -173,14 +173,14 @@ impl Cluster {
             Ok(new) => {
                 let (before, now) = (&record.advertise_addr, &new.advertise_addr);
                 if before != now {
-                    info!(before, now, "this machine's address is another one");
+                    info!(before, now, "host IP address changed");
                 }
                 self.save(&new)?;
                 Ok(new)
             }
             // They may come back; the others know this node by them.
             Err(error) => {
-                warn!(%error, address = record.advertise_addr, "keeps the address it had");
+                warn!(%error, address = record.advertise_addr, "keeping the previous IP address");
                 Ok(record)
             }
         }

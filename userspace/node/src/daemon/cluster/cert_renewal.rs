@@ -29,9 +29,10 @@ const LOCAL_MANAGER_TIMEOUT: Duration = Duration::from_secs(8);
 const EXPIRED: &str = "Swarm certificates have expired. This node gets a new one from the first \
      manager that it reaches.";
 /// The same on a manager, which has the services to lose: it could not renew its own.
-const EXPIRED_MANAGER: &str = "Swarm certificates have expired, and no manager gives a new one. \
-     If none comes back, go on with all services from one manager: use \"shoal init \
-     --force-new-cluster\" there, and join the other managers again.";
+const EXPIRED_MANAGER: &str = "Swarm certificates have expired, and no manager can renew them. If \
+                               none recovers, recover all services from one manager: use \"shoal \
+                               init --force-new-cluster\" there, and join the other managers \
+                               again.";
 
 /// What the agent hears of the managers about this node itself.
 struct Heard {
@@ -63,15 +64,16 @@ impl Cluster {
             if let Some(standing) = &standing
                 && let Err(error) = self.trust(&credentials, standing)
             {
-                warn!(error = sentence(&error), "the cluster's roots cannot be kept");
+                warn!(error = sentence(&error), "failed to save the cluster's root certificates");
             }
             if let Some(standing) = &standing
                 && let Err(error) = self.follow_raft_id(standing).await
             {
-                warn!(error = sentence(&error), "cannot begin anew as a manager");
+                warn!(error = sentence(&error), "failed to rejoin as a manager");
             }
             let due = renewal::due(&credentials, seed);
-            let wanted = self.differs(standing.as_ref(), &credentials);
+            let wanted = self.differs(standing.as_ref(), &credentials)
+                || self.is_postdated(&credentials).await;
             if wanted && !was_wanted {
                 // Whatever failed before had more time than this.
                 pause.reset();
@@ -83,7 +85,7 @@ impl Cluster {
                 // After a success, too: managers may go on wanting what they do not give.
                 not_before = Instant::now() + pause.next(wanted);
                 if let Some(error) = &failed {
-                    warn!(error = sentence(error), "the certificate is not renewed");
+                    warn!(error = sentence(error), "certificate renewal failed");
                 }
                 self.judge(&credentials, refused, failed.as_ref());
                 if failed.is_none() {
@@ -97,6 +99,8 @@ impl Cluster {
             }
             let paused = not_before.saturating_duration_since(Instant::now());
             let rest = renewal::rest(wanted, due.since(renewal::now()), paused);
+            let is_early = renewal::now() < credentials.certificate().not_before;
+            let rest = if is_early { rest.min(renewal::NOT_YET_VALID_INTERVAL) } else { rest };
             tokio::select! {
                 () = tokio::time::sleep(rest) => {}
                 changed = heard.standing.changed() => if changed.is_err() { return End::Told },
@@ -113,7 +117,7 @@ impl Cluster {
         failed: Option<&anyhow::Error>,
     ) {
         let removed = failed.and_then(|error| match error.downcast_ref::<AskError>() {
-            Some(AskError::Refused { reason }) => Some(reason.clone()),
+            Some(AskError::Refused(refusal)) => Some(refusal.to_string()),
             _ => None,
         });
         let text = match credentials.identity().role {
@@ -134,6 +138,13 @@ impl Cluster {
             || (!standing.issuer_digest.is_empty() && issuer != standing.issuer_digest)
     }
 
+    /// Whether this node got its certificate while the clock was ahead. Only a leader can tell,
+    /// because it dates certificates itself.
+    async fn is_postdated(&self, credentials: &Credentials) -> bool {
+        renewal::now() < credentials.certificate().not_before
+            && self.manager().await.is_some_and(|it| it.is_leader() && !it.is_clock_behind())
+    }
+
     /// Trusts what the cluster says, and remembers it.
     fn trust(&self, credentials: &Credentials, standing: &Standing) -> anyhow::Result<()> {
         if standing.roots_pem.is_empty() || credentials.roots_pem() == standing.roots_pem {
@@ -141,7 +152,7 @@ impl Cluster {
         }
         credentials.trust(&standing.roots_pem)?;
         self.0.certificates.save_roots(&standing.roots_pem)?;
-        info!("trusts the roots that the cluster has now");
+        info!("updated the trusted root certificates");
         Ok(())
     }
 
@@ -164,7 +175,7 @@ impl Cluster {
         match tokio::time::timeout(LOCAL_MANAGER_TIMEOUT, manager.renew(csr)).await {
             Ok(Ok(certificate)) => Some(given(certificate)),
             Ok(Err(status)) => {
-                debug!(%status, "the manager on this node gives no certificate");
+                debug!(%status, "the local manager did not issue a certificate");
                 None
             }
             Err(_late) => None,
@@ -187,12 +198,12 @@ impl Cluster {
             Some(answer) => answer,
             None => membership::renew(&addrs, credentials, &request).await?,
         };
-        let issued = answer.certificate.context("the manager gave no certificate")?;
+        let issued = answer.certificate.context("the manager returned no certificate")?;
         let role = own_role(issued.role());
         let held = NodeIdentity { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
 
         let _changing = self.0.changing.lock().await;
-        let record = self.look().record.context("this node has left")?;
+        let record = self.look().record.context("this node has left the cluster")?;
         let vault = self.vault().await;
         match &vault {
             Some(vault) if role == Role::Worker => {
@@ -261,7 +272,9 @@ mod tests {
         assert_eq!(trouble().as_deref(), Some(EXPIRED));
         cluster.judge(&expired, Some("two of me".into()), None);
         assert_eq!(trouble().as_deref(), Some("two of me"));
-        let removed = anyhow::Error::from(AskError::Refused { reason: "was removed".into() });
+        let removed = anyhow::Error::from(AskError::Refused(
+            shoal_api::ErrorReason::Unspecified.error("was removed"),
+        ));
         cluster.judge(&expired, Some("two of me".into()), Some(&removed));
         assert_eq!(trouble().as_deref(), Some("was removed"));
 

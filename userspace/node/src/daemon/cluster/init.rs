@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use shoal_api::control_client::ControlClient;
-use shoal_api::{ClusterSpec, GetClusterRequest, GetUnlockKeyRequest, InitRequest, InitResponse};
+use shoal_api::{
+    ClusterSpec, ErrorReason, GetClusterRequest, GetUnlockKeyRequest, InitRequest, InitResponse,
+};
 use shoal_cli::sentence::sentence;
 use shoal_dataplane::Dataplane;
 use shoal_identity::Key;
@@ -46,19 +48,23 @@ impl Cluster {
         };
         let there = self.look();
         match there.record {
-            None if request.force_new_cluster => anyhow::bail!(
+            None if request.force_new_cluster => anyhow::bail!(ErrorReason::NotInCluster.error(
                 "This node is not part of a swarm: there is no state here that a new cluster could \
                  be made from."
-            ),
+            )),
             None => self.found(request, wishes).await,
-            Some(_) if there.locked && request.force_new_cluster => anyhow::bail!(LOCKED),
+            Some(_) if there.locked && request.force_new_cluster => {
+                anyhow::bail!(ErrorReason::Locked.error(LOCKED))
+            }
             Some(record) if request.force_new_cluster => {
                 self.force(record, wishes, request.spec.is_some_and(|spec| spec.autolock)).await
             }
-            Some(record) if record.phase == Phase::Restored => anyhow::bail!(
-                "This node has a restored state: go on from it by \"shoal init \
-                 --force-new-cluster\", or drop it by \"shoal leave\"."
-            ),
+            Some(record) if record.phase == Phase::Restored => {
+                anyhow::bail!(ErrorReason::AlreadyInCluster.error(
+                    "This node has a restored state: use it with \
+                     \"shoal init --force-new-cluster\", or discard it with \"shoal leave\"."
+                ))
+            }
             Some(_) => {
                 self.ensure_inactive()?;
                 unreachable!("there is a membership")
@@ -119,7 +125,7 @@ impl Cluster {
             self.take_back().await;
             return Err(error);
         }
-        info!(cluster.id = answer.cluster_id, own_root = given.is_none(), "cluster founded");
+        info!(cluster.id = answer.cluster_id, own_root = given.is_none(), "cluster initialized");
         Ok(answer)
     }
 
@@ -162,12 +168,12 @@ impl Cluster {
             Phase::Restored => self.force_restored(record).await?,
             _ => self.force_running(record).await?,
         };
-        let manager = self.manager().await.context("the manager of this node does not run")?;
+        let manager = self.manager().await.context("the manager of this node is not running")?;
         manager.joined(super::member::LET_IN).await?;
         self.0.gate.set(Behind::Manager(manager.local_services()));
         if autolock {
-            let remedy = "the new cluster runs, but may not be locked: use \"shoal update \
-                          --autolock=true\", then \"shoal unlock-key\"";
+            let remedy = "the cluster was created, but autolock may be off: use \"shoal update \
+                 --autolock=true\", then \"shoal unlock-key\"";
             self.turn_autolock_on(&manager).await.context(remedy)?;
         }
         Self::answer(&manager, &record).await
@@ -195,7 +201,7 @@ impl Cluster {
 
     async fn force_restored(&self, record: Record) -> anyhow::Result<Record> {
         let vault = self.0.restored.lock().await.clone();
-        let vault = vault.context("the keys of the restored state are not there")?;
+        let vault = vault.context("the keys of the restored state are missing")?;
         let listener = sockets::listen(record.listen_addr).await?;
         let dataplane = self.fresh_dataplane(&record).await?;
         let credentials = self.credentials(Some(&vault))?;
@@ -225,10 +231,10 @@ impl Cluster {
         // Another address is tried while the manager still runs at the old one.
         let moved = self.look().record.is_some_and(|now| now.listen_addr != record.listen_addr);
         let early = if moved { Some(sockets::listen(record.listen_addr).await?) } else { None };
-        let before = self.look().record.context("this node has left")?;
+        let before = self.look().record.context("this node has left the cluster")?;
         let credentials = self.look().credentials.context("this node has no certificate")?;
         let serving = self.0.running.lock().await.manager.take();
-        let serving = serving.context("the manager of this node does not run")?;
+        let serving = serving.context("the manager of this node is not running")?;
         self.0.gate.set(Behind::Pending);
         let vault = serving.vault.clone();
         serving.stop().await;
@@ -251,7 +257,7 @@ impl Cluster {
             Err(error) => {
                 if let Err(lost) = self.as_before(&before, vault, &credentials).await {
                     // A daemon that starts anew tries again, or says what is wrong.
-                    let lost = lost.context("the manager of this node cannot go on");
+                    let lost = lost.context("failed to restart this node's manager");
                     shoal_loops::fail(sentence(&lost));
                 }
                 Err(error)
@@ -268,7 +274,7 @@ impl Cluster {
     ) -> anyhow::Result<()> {
         if let Err(error) = self.save(record) {
             // The next start goes by what is written.
-            warn!(%error, "the membership cannot be written down");
+            warn!(%error, "failed to save the cluster membership");
             self.remember(record);
         }
         let listener = sockets::listen(record.listen_addr).await?;
@@ -283,7 +289,7 @@ impl Cluster {
     async fn answer(manager: &Manager, record: &Record) -> anyhow::Result<InitResponse> {
         let mut control = ControlClient::new(manager.local_services());
         let cluster = control.get_cluster(GetClusterRequest {}).await?.into_inner().cluster;
-        let cluster = cluster.context("the manager does not know its cluster")?;
+        let cluster = cluster.context("the manager has no cluster object")?;
         let unlock = control.get_unlock_key(GetUnlockKeyRequest {}).await?.into_inner();
         let tokens = cluster.root_ca.and_then(|root| root.tokens).unwrap_or_default();
         Ok(InitResponse {

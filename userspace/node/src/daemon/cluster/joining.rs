@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use shoal_api::{ADDRESS_IN_USE, JoinRequest};
+use shoal_api::{ErrorReason, JoinRequest};
 use shoal_cli::sentence::sentence;
 use shoal_dataplane::Dataplane;
 use shoal_identity::{JoinToken, Key};
@@ -39,8 +39,9 @@ const RETRY_SLOW: Duration = Duration::from_secs(2);
 
 /// What `shoal join` says then.
 const LATE: &str = "Timeout was reached before node joined. The attempt to join the swarm will \
-     continue in the background. Use the \"shoal info\" command to see the current swarm status of \
-     your node. A manager takes part once the others reach its port.";
+                    continue in the background. Use the \"shoal info\" command to see the current \
+                    swarm status of your node. A manager becomes a Raft member once the others can \
+                    reach its port.";
 
 /// What a newcomer holds ready.
 struct Ready {
@@ -89,7 +90,7 @@ impl Cluster {
         // A host with both families cannot know the cluster's before it has asked.
         let is_about_family = matches!(
             error.downcast_ref(),
-            Some(AskError::Refused { reason }) if reason.starts_with(shoal_api::OTHER_FAMILY)
+            Some(AskError::Refused(it)) if it.reason == ErrorReason::DataPathFamily
         );
         match is_about_family.then(|| self.in_other_family(&wishes)).flatten() {
             Some(wishes) => self.join_once(managers, token, &wishes).await,
@@ -216,20 +217,22 @@ impl Cluster {
             match membership::join(&record.managers, token, &request).await {
                 Ok(answer) => break answer,
                 // After `shoal leave`, this host's former node is up for a few more heartbeats.
-                Err(AskError::Refused { reason })
-                    if started.elapsed() < REACH && reason.ends_with(ADDRESS_IN_USE) =>
+                Err(AskError::Refused(error))
+                    if started.elapsed() < REACH
+                        && error.reason == ErrorReason::DataPathAddressInUse =>
                 {
-                    debug!(reason, "waits for the data path address");
+                    debug!(%error, "waiting for the data path address");
                 }
-                Err(error @ (AskError::Refused { .. } | AskError::Wrong { .. })) => {
+                Err(error @ (AskError::Refused(_) | AskError::Wrong { .. })) => {
                     return Err(error.into());
                 }
                 Err(error) if late => return Err(error.into()),
-                Err(error) => info!(%error, "asks again to be let in"),
+                Err(error) => info!(%error, "join failed; retrying"),
             }
             tokio::time::sleep(retry).await;
         };
-        let issued = answer.certificate.context("the manager let this node in without papers")?;
+        let issued =
+            answer.certificate.context("the manager's join response has no certificate")?;
         let record = Record {
             role: own_role(issued.role()),
             cluster_id: answer.cluster_id,
@@ -263,8 +266,8 @@ impl Cluster {
         let listener = ready.listener.with_context(|| {
             // Which role a token gives is told by the answer only.
             format!(
-                "the cluster counts node {} as a manager by now, take it out there by \"shoal node \
-                 rm --force\"",
+                "node {} is already registered as a manager: remove it there with \"shoal node rm \
+                 --force\"",
                 record.node_id
             )
         })?;
@@ -292,12 +295,12 @@ impl Cluster {
         if let Err(error) = self.save(&record) {
             return shoal_loops::fail(sentence(&error));
         }
-        info!(node.id = record.node_id, cluster.id = record.cluster_id, "joined");
+        info!(node.id = record.node_id, cluster.id = record.cluster_id, "joined the cluster");
         self.trouble(None);
         self.keep().await;
         // Nobody waits where the command line gave up.
         if tell.send(record).is_err() {
-            warn!("nobody waited for it");
+            warn!("the client disconnected before the join completed");
         }
     }
 
@@ -305,8 +308,10 @@ impl Cluster {
     pub(super) fn ensure_inactive(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.seen().record.is_none(),
-            "This node is already part of a swarm. Use \"shoal leave\" to leave this swarm and \
+            ErrorReason::AlreadyInCluster.error(
+                "This node is already part of a swarm. Use \"shoal leave\" to leave this swarm and \
              join another one."
+            )
         );
         Ok(self.0.state.ensure_empty()?)
     }

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use shoal_api::control_client::ControlClient;
-use shoal_api::{ListRequest, NodeRole, NodeState};
+use shoal_api::{ErrorReason, ListRequest, NodeRole, NodeState};
 use tonic::Status;
 use tracing::{info, warn};
 
@@ -64,7 +64,7 @@ impl Managers {
             Some(_) => String::new(),
             None => "Doing so may lose the consensus of your cluster. ".to_owned(),
         };
-        format!("{begin}{effect}{restore}")
+        format!("{begin}{effect}{restore}\nTo leave safely, first run \"shoal node demote self\".")
     }
 }
 
@@ -76,21 +76,24 @@ impl Cluster {
     pub async fn leave(&self, force: bool) -> anyhow::Result<()> {
         let _changing = self.change().await?;
         let seen = self.look();
-        let Some(record) = seen.record else { anyhow::bail!("This node is not part of a swarm") };
+        let Some(record) = seen.record else {
+            anyhow::bail!(ErrorReason::NotInCluster.error("This node is not part of a swarm"))
+        };
         if seen.locked && !force {
-            anyhow::bail!(
+            anyhow::bail!(ErrorReason::Locked.error(
                 "Swarm is encrypted and locked. Please unlock it first or use `--force` to ignore \
                  this message."
-            );
+            ));
         }
         let manages = record.role == Role::Manager && record.phase != Phase::Restored;
         if manages && !force {
-            anyhow::bail!(Managers::warning(self.count_managers(&record.node_id).await));
+            let warning = Managers::warning(self.count_managers(&record.node_id).await);
+            anyhow::bail!(ErrorReason::ManagerLeaving.error(warning));
         }
         if manages {
             self.say_farewell(&record.node_id).await;
         }
-        info!(node.id = record.node_id, "leaves the cluster");
+        info!(node.id = record.node_id, "leaving the cluster");
         self.0.gate.set(Behind::Pending);
         let agent = self.0.running.lock().await.agent.take();
         self.stop().await;
@@ -117,9 +120,9 @@ impl Cluster {
             Ok::<_, Status>(())
         };
         match tokio::time::timeout(FAREWELL, farewell).await {
-            Ok(Ok(())) => info!("the other managers go on without this one"),
-            Ok(Err(error)) => warn!(%error, "the other managers did not take the farewell"),
-            Err(_late) => warn!("the other managers did not take the farewell in time"),
+            Ok(Ok(())) => info!("left the Raft cluster"),
+            Ok(Err(error)) => warn!(%error, "failed to leave the Raft cluster"),
+            Err(_late) => warn!("timed out leaving the Raft cluster"),
         }
     }
 

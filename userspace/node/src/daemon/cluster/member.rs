@@ -78,7 +78,8 @@ impl Cluster {
         let MembershipView { record, kernel, .. } = self.look();
         let both = kernel.zip(record.map(|record| self.options(&record)));
         both.context(
-            "this node has no data plane now: it is in no cluster, or waits for `shoal unlock`",
+            "this node has no data plane now: it is not part of a cluster, or waits for `shoal \
+             unlock`",
         )
     }
 
@@ -146,9 +147,9 @@ impl Cluster {
             // was committed.
             anyhow::ensure!(
                 shoal_manager::has_state(&self.raft_dir()),
-                "{} is missing, without which this node cannot be the manager it was: bring it \
-                 back from a backup, or remove all of {} except `volumes` and join again as a new \
-                 node",
+                "{} is missing, so this node cannot resume as a manager: restore it from a \
+                 backup, or remove all of {} except `volumes` and join again as a new node (see \
+                 \"Recover a damaged manager\" in docs/operations.md)",
                 self.raft_dir().display(),
                 self.0.state.path().display()
             );
@@ -196,12 +197,12 @@ impl Cluster {
         let (manager, cluster) = (Arc::clone(manager), self.clone());
         let waiting = async move {
             while let Err(error) = manager.joined(LET_IN).await {
-                warn!(%error, "is not let in yet");
+                warn!(%error, "waiting to join the Raft cluster");
                 // An error that comes at once must not be asked for in a loop.
                 tokio::time::sleep(PAUSE).await;
             }
             cluster.0.gate.set(Behind::Manager(manager.local_services()));
-            info!("this manager takes part");
+            info!("joined the Raft cluster");
             then.await;
             End::Told
         };
@@ -242,7 +243,7 @@ impl Cluster {
         credentials: &Credentials,
     ) -> anyhow::Result<()> {
         let config = self.agent_config(record, credentials);
-        let agent = Agent::start(config, dataplane).context("the agent does not start")?;
+        let agent = Agent::start(config, dataplane).context("failed to start the agent")?;
         {
             let mut seen = self.seen();
             seen.kernel = Some(agent.kernel());

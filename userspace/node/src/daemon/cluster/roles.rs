@@ -30,7 +30,7 @@ impl Cluster {
 
     /// Starts a manager under the Raft id that the cluster gave. Called with `changing` held.
     pub(super) async fn promote(&self, record: Record, raft_id: u64) -> anyhow::Result<()> {
-        anyhow::ensure!(raft_id != 0, "the cluster gave this manager no Raft id");
+        anyhow::ensure!(raft_id != 0, "the cluster assigned no Raft ID to this manager");
         let credentials = self.look().credentials.context("this node has no certificate")?;
         let listener = sockets::listen(record.listen_addr).await?;
         // What an earlier try left: it never answered anybody.
@@ -62,14 +62,18 @@ impl Cluster {
         if standing.role() != NodeRole::Manager || !outdated {
             return Ok(());
         }
-        info!(raft.id = manager.raft_id(), given = standing.raft_id, "begins anew as a manager");
+        info!(
+            raft.id = manager.raft_id(),
+            given = standing.raft_id,
+            "rejoining as a manager with an empty Raft state"
+        );
         drop(manager);
         if let Some(vault) = self.vault().await {
             self.0.certificates.unseal(&vault)?;
         }
-        let record = self.look().record.context("this node has left")?;
+        let record = self.look().record.context("this node has left the cluster")?;
         self.demote(record).await?;
-        let record = self.look().record.context("this node has left")?;
+        let record = self.look().record.context("this node has left the cluster")?;
         self.promote(record, standing.raft_id).await
     }
 
@@ -84,7 +88,7 @@ impl Cluster {
         }
         if let Err(error) = state::remove(&self.raft_dir()) {
             // The next start does it.
-            warn!(%error, "what the manager stored stays for now");
+            warn!(%error, "failed to delete the manager's Raft state");
         }
         info!("demoted: this node is a worker now");
         Ok(())

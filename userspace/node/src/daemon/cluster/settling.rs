@@ -34,7 +34,7 @@ impl Cluster {
             }
         };
         if timeout(SETTLE_TIMEOUT, settling).await.is_err() {
-            warn!("the cluster runs, but this node is not ready yet");
+            warn!("the cluster was initialized, but this node is not ready yet");
         }
     }
 
@@ -42,7 +42,7 @@ impl Cluster {
     pub(super) async fn turn_autolock_on(&self, manager: &Manager) -> anyhow::Result<()> {
         let mut control = ControlClient::new(manager.local_services());
         let cluster = control.get_cluster(GetClusterRequest {}).await?.into_inner().cluster;
-        let cluster = cluster.context("the manager does not know its cluster")?;
+        let cluster = cluster.context("the manager has no cluster object")?;
         let (version, mut spec) = (cluster.version(), cluster.spec.unwrap_or_default());
         if !spec.autolock {
             spec.autolock = true;

@@ -1,6 +1,7 @@
 //! A manager whose keys are locked: it waits for `shoal unlock`, while its tasks and packets go on.
 
 use anyhow::Context as _;
+use shoal_api::ErrorReason;
 use shoal_identity::UnlockKey;
 use shoal_manager::{Vault, VaultError};
 use tracing::info;
@@ -19,7 +20,7 @@ impl Cluster {
                 self.go_on_as_manager(record, None).await
             }
             Err(VaultError::Locked) => {
-                info!("waits for the unlock key");
+                info!("waiting for the unlock key");
                 self.remember(&record);
                 self.seen().locked = true;
                 self.0.gate.set(Behind::Locked);
@@ -27,8 +28,9 @@ impl Cluster {
             }
             Err(error) => Err(error).with_context(|| {
                 format!(
-                    "this node cannot be the manager it was: bring its state back from a backup, \
-                     or remove all of {} except `volumes` and join again as a new node",
+                    "this node cannot resume as a manager: restore its state from a backup, or \
+                     remove all of {} except `volumes` and join again as a new node (see \
+                     \"Recover a damaged manager\" in docs/operations.md)",
                     self.0.state.path().display()
                 )
             }),
@@ -77,9 +79,10 @@ impl Cluster {
             let seen = self.seen();
             seen.record.clone().filter(|_| seen.locked)
         };
-        let record = record.context("swarm is not locked")?;
-        let wrong = "swarm could not be unlocked: invalid key provided";
-        let key = UnlockKey::parse(key.trim()).map_err(|_| anyhow::anyhow!(wrong))?;
+        let record = record.ok_or_else(|| ErrorReason::NotLocked.error("swarm is not locked"))?;
+        let wrong =
+            ErrorReason::WrongUnlockKey.error("swarm could not be unlocked: invalid key provided");
+        let key = UnlockKey::parse(key.trim()).map_err(|_| wrong.clone())?;
         let vault = match Vault::open(&self.raft_dir(), Some(&key)) {
             Ok(vault) => vault,
             Err(VaultError::WrongKey) => anyhow::bail!(wrong),

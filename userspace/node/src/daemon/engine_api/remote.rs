@@ -1,5 +1,4 @@
-//! The same answers for other machines: whoever shows a certificate of our authority is led to the
-//! socket.
+//! The Engine API over mutual TLS, for other machines.
 //!
 //! Handshakes are bounded apart from clients, so a stranger takes no client's place. A node's
 //! certificate is refused even if `ca.pem` has signed it: with the cluster's root there, every
@@ -7,16 +6,16 @@
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
+use shoal_engine_api::ForTls;
 use shoal_identity::{Certificate, digest_hex};
 use shoal_loops::End;
 use shoal_transport::Handshakes;
-use tokio::io::copy_bidirectional;
-use tokio::net::{TcpListener, TcpStream, UnixStream};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::server::TlsStream;
@@ -36,7 +35,6 @@ const REFUSALS_PERIOD: Duration = Duration::from_secs(60);
 pub struct Remote {
     listener: std::net::TcpListener,
     tls: Arc<ServerConfig>,
-    socket: PathBuf,
 }
 
 /// Keeps strangers from flooding the log.
@@ -53,47 +51,43 @@ impl Remote {
     /// Opens it.
     ///
     /// * `dir` - with `ca.pem`, `cert.pem` and `key.pem`, as Docker's client has them.
-    /// * `socket` - where clients are led to.
     ///
     /// # Errors
     /// A file is missing or makes no sense, or the port is taken.
-    pub fn bind(addr: SocketAddr, dir: &Path, socket: &Path) -> anyhow::Result<Self> {
+    pub fn bind(addr: SocketAddr, dir: &Path) -> anyhow::Result<Self> {
         let tls = client_tls::config(dir).context("--api-addr needs certificates")?;
         let listener = std::net::TcpListener::bind(addr)
             .with_context(|| format!("cannot listen on --api-addr {addr}"))?;
         listener.set_nonblocking(true)?;
-        Ok(Self { listener, tls: Arc::new(tls), socket: socket.to_owned() })
+        Ok(Self { listener, tls: Arc::new(tls) })
     }
 
-    /// Leads clients to the socket.
-    pub async fn serve(self) -> End {
-        let Self { listener, tls, socket } = self;
+    /// Serves clients.
+    pub async fn serve(self, api: ForTls) -> End {
+        let Self { listener, tls } = self;
         let listener = match TcpListener::from_std(listener) {
             Ok(listener) => listener,
             Err(error) => return End::Failed(error.to_string()),
         };
         if let Ok(addr) = listener.local_addr() {
-            info!(%addr, "answers clients of the Docker Engine API that show a certificate");
+            info!(%addr, "serving the Docker Engine API with mutual TLS");
         }
         let mut handshakes = Handshakes::new(listener, move || Arc::clone(&tls));
         let (mut clients, mut refusals) = (JoinSet::new(), Refusals::default());
         while let Some((client, stream)) = handshakes.next().await {
-            let stream = stream.map_err(anyhow::Error::from).and_then(|it| admit(client, it));
-            let Ok(stream) = stream.inspect_err(|error| refusals.log(client, error)) else {
+            let stream =
+                stream.map_err(anyhow::Error::from).and_then(|it| Ok((admit(client, &it)?, it)));
+            let Ok((subject, stream)) = stream.inspect_err(|error| refusals.log(client, error))
+            else {
                 continue;
             };
-            let socket = socket.clone();
-            clients.spawn(async move {
-                if let Err(error) = lead(stream, &socket).await {
-                    debug!(%client, %error, "a client of the Engine API went away");
-                }
-            });
+            clients.spawn(api.clone().serve(stream, subject));
             while clients.try_join_next().is_some() {}
             if clients.len() >= CLIENTS_MAX {
                 clients.join_next().await;
             }
         }
-        End::Failed("the port of --api-addr was closed".to_owned())
+        End::Failed("the --api-addr listener was closed".to_owned())
     }
 }
 
@@ -101,9 +95,9 @@ impl Refusals {
     fn log(&mut self, client: SocketAddr, error: impl Display) {
         match self.count(Instant::now()) {
             Some(unlogged) => {
-                warn!(%client, %error, unlogged, "refused a client of the Engine API");
+                warn!(%client, %error, unlogged, "rejected an Engine API client");
             }
-            None => debug!(%client, %error, "refused a client of the Engine API"),
+            None => debug!(%client, %error, "rejected an Engine API client"),
         }
     }
 
@@ -121,10 +115,10 @@ impl Refusals {
     }
 }
 
-/// Logs who has connected, unless it is a node.
-fn admit(client: SocketAddr, stream: TlsStream<TcpStream>) -> anyhow::Result<TlsStream<TcpStream>> {
+/// Logs and returns who has connected, unless it is a node.
+fn admit(client: SocketAddr, stream: &TlsStream<TcpStream>) -> anyhow::Result<String> {
     let der = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let der = der.context("it has shown no certificate")?;
+    let der = der.context("it presented no certificate")?;
     if let Ok(node) = Certificate::from_der(der) {
         bail!(
             "its certificate has the subject of node {}: give clients a CA of their own, not the \
@@ -134,14 +128,8 @@ fn admit(client: SocketAddr, stream: TlsStream<TcpStream>) -> anyhow::Result<Tls
     }
     let subject = x509_cert::Certificate::from_der(der).map(|it| it.tbs_certificate.subject);
     let subject = subject.map(|subject| subject.to_string()).unwrap_or_default();
-    info!(%client, subject, sha256 = digest_hex(der), "a client of the Engine API connected");
-    Ok(stream)
-}
-
-async fn lead(mut client: TlsStream<TcpStream>, socket: &Path) -> anyhow::Result<()> {
-    let mut own = UnixStream::connect(socket).await?;
-    copy_bidirectional(&mut client, &mut own).await?;
-    Ok(())
+    info!(%client, subject, sha256 = digest_hex(der), "Engine API client connected");
+    Ok(subject)
 }
 
 #[cfg(test)]

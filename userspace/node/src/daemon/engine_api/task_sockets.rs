@@ -51,7 +51,7 @@ impl TaskSocket {
             let pid = client.peer_cred().ok().and_then(|peer| peer.pid());
             let admitted = pid.is_some_and(|pid| shoal_shim::has_mounted(pid, &path));
             if !admitted {
-                warn!(?pid, "refuses a client of the Engine API that has not mounted docker.sock");
+                warn!(?pid, "refused an Engine API client that has not mounted docker.sock");
                 return None;
             }
             // All processes of a task share its mount namespace.

@@ -63,7 +63,7 @@ impl Server {
         let tls = tls.context("--metrics-tls needs certificates")?.map(|it| Arc::new(it).into());
         ensure!(
             addr.ip().to_canonical().is_loopback() || token.is_some() || tls.is_some(),
-            "--metrics-addr {addr} would be open to everybody: set --metrics-token-file or \
+            "--metrics-addr {addr} would allow unauthenticated access: set --metrics-token-file or \
              --metrics-tls, or use 127.0.0.1"
         );
         ensure!(addr.port() != 0, "--metrics-addr needs a port, such as 9377");
@@ -80,7 +80,7 @@ impl Server {
             Err(error) => return End::Failed(error.to_string()),
         };
         if let Ok(addr) = listener.local_addr() {
-            info!(%addr, "serves metrics");
+            info!(%addr, "serving metrics");
         }
         let serve = |stream, admitted| self.guard.clone().greet(stream, metrics.clone(), admitted);
         match http_server::accept(listener, CLIENTS_MAX, serve).await {}
@@ -106,7 +106,7 @@ impl Guard {
         let Some(tls) = &self.tls else { return self.converse(stream, &metrics, &admitted).await };
         match timeout(IDLE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => self.converse(stream, &metrics, &admitted).await,
-            Ok(Err(error)) => debug!(%error, "refused a client of the metrics"),
+            Ok(Err(error)) => debug!(%error, "refused a metrics client"),
             Err(_late) => {}
         }
     }
@@ -123,7 +123,7 @@ impl Guard {
         let mut server = http1::Builder::new();
         server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).max_buf_size(16 << 10);
         if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
-            debug!(%error, "a client of the metrics went away");
+            debug!(%error, "a metrics client disconnected");
         }
     }
 
@@ -157,7 +157,7 @@ impl Guard {
             (&Method::GET | &Method::HEAD, "/targets") => match metrics.targets().await {
                 // An error, and not an empty list: Prometheus then keeps the targets that it has.
                 Ok(targets) if targets == serde_json::json!([]) => {
-                    let text = "no node is known to serve metrics beyond its loopback\n";
+                    let text = "no node is known to serve metrics on a non-loopback address\n";
                     response(StatusCode::SERVICE_UNAVAILABLE, TEXT, text.into())
                 }
                 Ok(targets) => response(StatusCode::OK, "application/json", format!("{targets}\n")),
@@ -221,7 +221,7 @@ mod tests {
         assert!(bind("127.0.0.1", None).unwrap().admits(None));
         for addr in ["0.0.0.0", "[::]", "192.0.2.1"] {
             assert!(
-                bind(addr, None).err().unwrap().contains("would be open to everybody"),
+                bind(addr, None).err().unwrap().contains("would allow unauthenticated access"),
                 "{addr}"
             );
         }

@@ -15,11 +15,11 @@ use super::{
     ATTACH_TIMEOUT, AttachedContainers, DESIRED_NETWORKS, EngineError, LABEL, PrepareError,
     RETRY_INTERVAL, Shared, attach_request,
 };
-use crate::disk::{replace, usable_id};
+use crate::task_state::disk::{replace, usable_id};
 
 /// When a change has taken longer than [`ATTACH_TIMEOUT`].
-const TOO_LATE: &str =
-    "it got no address in time: see whether the network is full, or restart the container";
+const TOO_LATE: &str = "IP address allocation timed out: check whether the subnet is exhausted, or \
+                        restart the container";
 
 /// What running containers have, by their ids.
 #[derive(Debug, Default)]
@@ -158,7 +158,11 @@ impl Shared {
             && let Some(now) = connections.of(&id)
             && let Err(error) = ask(now.task_id, before).await
         {
-            tracing::warn!(error, key, "a container may have other networks until its next start");
+            tracing::warn!(
+                error,
+                key,
+                "a container's networks may be out of date until it restarts"
+            );
         }
         reached
     }

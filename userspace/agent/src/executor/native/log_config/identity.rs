@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, SecondsFormat};
 use regex_lite::Regex;
 use serde_json::json;
-use shoal_api::{ContainerSpec, Task, template};
+use shoal_api::{ContainerSpec, Task, rfc3339, template};
 use shoal_images::Ready;
 use shoal_shim::logs::record::ATTRS_MAX;
 
@@ -84,8 +83,8 @@ impl Identity {
         let room = ATTRS_MAX / 2;
         if json!(attrs).to_string().len() > room {
             return Err(ExecutorError(format!(
-                "the log options add more than {room} bytes of labels and variables to each \
-                 line: name fewer"
+                "the log options add more than {room} bytes of labels and variables to each line: \
+                 select fewer"
             )));
         }
         Ok(attrs)
@@ -94,11 +93,10 @@ impl Identity {
     /// What shippers read of Docker's `config.v2.json`. Environment and command may hold secrets,
     /// and are left out.
     pub(super) fn description(&self, log_path: &str) -> String {
-        let created = DateTime::from_timestamp_nanos(self.created_ns.try_into().unwrap_or(0));
         let description = json!({
             "ID": self.id,
             "Name": format!("/{}", self.name),
-            "Created": created.to_rfc3339_opts(SecondsFormat::Nanos, true),
+            "Created": rfc3339::fixed(self.created_ns),
             "Image": self.image_id,
             "LogPath": log_path,
             "Config": { "Image": self.image, "Labels": self.labels },

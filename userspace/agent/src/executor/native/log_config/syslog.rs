@@ -47,7 +47,7 @@ pub(super) fn receiver(
         tls.client().map_err(|error| ExecutorError(format!("TLS for syslog: {error}")))?;
         counted = matches!(format, SyslogFormat::Rfc5424 | SyslogFormat::Rfc5424Micro);
     } else if has_tls_files {
-        let text = "logs would be sent in the clear despite the syslog-tls options: use a \
+        let text = "logs would be sent unencrypted despite the syslog-tls options: use a \
                     syslog-address with tcp+tls://, or remove them";
         return Err(ExecutorError(text.into()));
     }
@@ -121,7 +121,7 @@ fn tls(options: &LogOptions<'_>) -> Result<Tls, ExecutorError> {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
         _ => {
-            let text = "the log options syslog-tls-cert and syslog-tls-key need each other";
+            let text = "the log options syslog-tls-cert and syslog-tls-key must be set together";
             return Err(ExecutorError(text.into()));
         }
     };

@@ -162,5 +162,5 @@ fn is_true(value: &Value) -> bool {
 }
 
 fn fits(bytes: usize) -> Result<(), String> {
-    if bytes <= TAG_MAX { Ok(()) } else { Err(format!("a tag has {TAG_MAX} bytes at most")) }
+    if bytes <= TAG_MAX { Ok(()) } else { Err(format!("a tag must be at most {TAG_MAX} bytes")) }
 }

@@ -74,20 +74,20 @@ fn what_cannot_be_done_is_refused_with_a_remedy() {
     check("", ("tag", "{{upper}}"), "wrong arguments for upper");
     let wide = "x".repeat(100);
     let huge = format!(r#"{{{{join (split "{wide}" "") "{wide}"}}}}"#);
-    check("", ("tag", &huge), "a tag has 4096 bytes at most");
+    check("", ("tag", &huge), "a tag must be at most 4096 bytes");
     for address in ["host:514", "http://host", "tcp://host:x", "tcp://::1", "unix://log"] {
         check("syslog", ("syslog-address", address), "use udp://, tcp:// or tcp+tls:// with");
     }
     check("syslog", ("syslog-facility", "24"), "a number from 0 to 23");
     check("syslog", ("syslog-format", "json"), "use rfc3164, rfc5424 or rfc5424micro");
-    check("syslog", ("syslog-tls-key", "/key.pem"), "need each other");
+    check("syslog", ("syslog-tls-key", "/key.pem"), "must be set together");
 
     let options = [("syslog-address", "tcp+tls://logs"), ("syslog-tls-ca-cert", "/no/ca.pem")];
     let error = super::check(&driver("syslog", &options)).unwrap_err().0;
     assert!(error.starts_with("TLS for syslog: /no/ca.pem: "), "{error}");
     let large = Identity { env: map(&[("A", &"x".repeat(40_000))]), ..identity() };
     let error = convert(&driver("", &[("env", "A")]), &large).unwrap_err().0;
-    assert!(error.ends_with("to each line: name fewer"), "{error}");
+    assert!(error.ends_with("to each line: select fewer"), "{error}");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn a_short_tag_cannot_take_much_memory_on_its_way() {
         let split = |inner, _| format!("(split {inner} {by:?})");
         let nested = (0..steps).fold(".ContainerLabels".to_owned(), split);
         let error = tag::fill(&format!("{{{{truncate {nested} 1}}}}"), &identity()).unwrap_err();
-        assert!(error.contains("bytes at most") || error.contains("exceed"), "{error}");
+        assert!(error.contains("must be at most") || error.contains("exceed"), "{error}");
     }
 }
 
@@ -207,7 +207,7 @@ fn tls_options_that_would_not_protect_the_logs_are_refused() {
     for value in ["no", "off", ""] {
         refused("tcp+tls://logs", ("syslog-tls-skip-verify", value), "must be true or false");
     }
-    refused("tcp://logs", ("syslog-tls-ca-cert", "/ca.pem"), "in the clear");
+    refused("tcp://logs", ("syslog-tls-ca-cert", "/ca.pem"), "unencrypted");
     for path in large.path().ancestors().take(2) {
         refused("tcp+tls://logs", ("syslog-tls-ca-cert", path.to_str().unwrap()), "regular file");
     }

@@ -85,7 +85,7 @@ impl Backing {
         let Self::Bind(Mounted { path, .. }) = self else { return Ok(()) };
         let why = match path.canonicalize() {
             _ if !path.is_absolute() => "is not an absolute path",
-            Ok(found) if found.starts_with(state_dir) => "is in the daemon's own directory",
+            Ok(found) if found.starts_with(state_dir) => "is in the daemon's state directory",
             Ok(found) if found.is_dir() => return Ok(()),
             Ok(_) => "is not a directory",
             Err(_) => "does not exist",
@@ -152,7 +152,7 @@ fn resolve_server(kind: &str, device: &str, data: &mut Vec<String>) -> Result<()
     let server = given.map_or(in_device, |index| data[index].strip_prefix("addr="));
     let server = server.unwrap_or_default().trim_matches(['[', ']']).to_owned();
     if server.is_empty() {
-        return Err("name the server with addr= in the option o".into());
+        return Err("specify the server with addr= in the option o".into());
     }
     let found = (&*server, 0).to_socket_addrs().into_iter().flatten().map(|found| found.ip());
     let address = found.min_by_key(IpAddr::is_ipv6);

@@ -38,9 +38,9 @@ pub(super) use self::local::Mounted;
 use self::metadata::{METADATA, Metadata};
 use self::plugin::Plugin;
 pub(crate) use self::users::Users;
-use crate::disk::{make_private, replace};
-use crate::eviction::bytes_below;
-use crate::layout::TASKS;
+use crate::host::eviction::bytes_below;
+use crate::host::layout::TASKS;
+use crate::task_state::disk::{make_private, replace};
 
 /// The built-in driver.
 pub(crate) const LOCAL: &str = "local";
@@ -347,11 +347,11 @@ fn make(dir: &Path, metadata: Option<&Metadata>) -> Result<PathBuf, VolumeError>
     Ok(data)
 }
 
-/// Names are directories' names: Docker's rule and words.
+/// Names are directories' names: Docker's rule and words, except that one character suffices.
 pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     let first = name.starts_with(|c: char| c.is_ascii_alphanumeric());
     let rest = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
-    if first && name.len() <= NAME_MAX && name.chars().all(rest) && name.len() > 1 {
+    if first && name.len() <= NAME_MAX && name.chars().all(rest) {
         return Ok(());
     }
     Err(VolumeError::Invalid(format!(

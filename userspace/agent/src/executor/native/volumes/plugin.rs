@@ -85,7 +85,7 @@ impl Plugin {
         let body = json!({ "Name": volume, "ID": task_id });
         // A plugin that has failed to mount it, or has restarted since, refuses for ever.
         if let Err(error) = self.respond("Unmount", body).await? {
-            tracing::warn!(task.id = %task_id, volume, error, "the plugin does not unmount");
+            tracing::warn!(task.id = %task_id, volume, error, "the volume plugin failed to unmount");
         }
         Ok(())
     }
@@ -115,7 +115,7 @@ impl Plugin {
         let activated = activated.map_err(|why| self.failed("Activate", &why))?;
         let kinds = activated.ok().and_then(|it| it["Implements"].as_array().cloned());
         if !kinds.unwrap_or_default().contains(&"VolumeDriver".into()) {
-            return Err(self.failed("Activate", "it is no volume plugin"));
+            return Err(self.failed("Activate", "it is not a volume plugin"));
         }
         let posted = self.post(&format!("VolumeDriver.{method}"), &body).await;
         posted.map_err(|why| self.failed(method, &why))

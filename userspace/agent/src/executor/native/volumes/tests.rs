@@ -107,7 +107,8 @@ async fn what_the_drivers_cannot_do_is_refused_and_creates_nothing() {
     check(volume("data", "nfs", &[]), "volume plugin \"nfs\" not found").await;
     check(volume("data", "", &[("type", "tmpfs")]), "missing required option: \"device\"").await;
     check(volume("data", "", &[("size", "1g")]), "invalid volume option \"size\"").await;
-    for name in ["../x", "a/b", "-a", "a b", "a"] {
+    check_name("a").unwrap();
+    for name in ["../x", "a/b", "-a", "a b", "."] {
         let expected = format!("create {name}: {name:?} includes invalid characters");
         check(volume(name, "", &[]), &expected).await;
     }

@@ -1,0 +1,36 @@
+//! The tables of forwarders and their bindings.
+
+use crate::{
+    Side,
+    abi::{Binding, Counter, FlowKey, Forwarder, SnatKey, TaskKey},
+    nat::NatTables,
+};
+
+/// `FORWARDERS`, `BINDINGS` and `BINDING_KEYS`. No entry is ever evicted.
+pub trait ExternalTables: NatTables {
+    /// A local forwarder.
+    fn forwarder(&self, task: TaskKey) -> Option<&Forwarder>;
+
+    /// Adds a packet of this side to its traffic.
+    fn count_forwarded(&self, task: TaskKey, side: Side, add: Counter);
+
+    /// The key of a flow's binding.
+    fn binding_key(&self, flow: &FlowKey) -> Option<&SnatKey>;
+
+    /// Changes a binding in place.
+    fn edit_binding(&self, key: &SnatKey, edit: impl FnOnce(&mut Binding));
+
+    /// Stores a binding and its key, and removes an egress flow that had the port. False, with
+    /// nothing stored, if the port or the flow is bound, or a table is full.
+    fn bind(&self, key: &SnatKey, binding: &Binding) -> bool;
+
+    /// Removes a flow's key, and then its binding. Of several CPUs, only one does.
+    fn unbind(&self, flow: &FlowKey);
+
+    /// [`find_binding_port`](super::find_binding_port) in these tables: the kernel has it as a
+    /// function of its own.
+    fn find_binding_port(&self, key: &SnatKey, hash: u32, is_full: bool) -> u16;
+
+    /// The same for [`better_binding_port`](super::better_binding_port).
+    fn better_binding_port(&self, key: &SnatKey, is_full: bool, best: u64) -> u64;
+}

@@ -1,0 +1,105 @@
+//! The stage that gives a flow to an external backend its SNAT port, and looks its route up once a
+//! second.
+
+use crate::{
+    Reason, Skb, Tables, Verdict,
+    abi::{Address, Binding, Config, SnatKey, Stage},
+    conntrack::flow::is_udp,
+    external::{binding, port},
+    handover::{Decision, conclude, discard, leave_to, weight},
+    nat::snat::uplink_of,
+    stages::to_server::read_request,
+    wire::ip::{Coverage, Family, V4, V6, is_mapped, tcp_flags},
+    wire::protocol::{RST, UDP, begins},
+};
+
+/// No packet on the loopback interface is longer.
+const LOOPBACK_MTU: u32 = 1 << 16;
+
+/// Decides on a request that [`to_server`](super::to_server) has handed over.
+#[inline(always)] // the program's body: a call would cost and gain nothing
+pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let add = weight(packet);
+    let decided = decide::<F, _, _>(packet, tables);
+    conclude(decided.unwrap_or_else(|reason| discard(reason, tables)), tables, add)
+}
+
+#[inline(always)]
+fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision {
+    let now = tables.now();
+    let mut new = Binding { routed: now, seen: now, ..Binding::default() };
+    let (ip, forwarder) = read_request::<F, _, _>(packet, &mut new.flow, tables);
+    let (forwarder, flags) = (forwarder.ok_or(Reason::ExternalNoFlow)?, tcp_flags(packet, &ip));
+    // A segment of an unknown connection gets a port too, and so a reset from the server.
+    let may_open = flags & RST == 0 && matches!(ip.coverage, Coverage::Whole | Coverage::First);
+    let config = tables.config().ok_or(Reason::NotReady)?;
+    route(packet, &forwarder.server, &mut new, config, tables).ok_or(Reason::ExternalNoRoute)?;
+    if let Some((key, known)) = binding::find(&new.flow, forwarder, tables) {
+        // A server knows a connection by its address, whatever the routes say now.
+        let keeps = !is_udp(&new.flow) && !begins(flags) && tables.is_own(&known.source);
+        tables.edit_binding(
+            key,
+            #[inline(always)]
+            |it| {
+                if !keeps {
+                    it.source = new.source;
+                }
+                (it.uplink, it.mtu, it.routed) = (new.uplink, new.mtu, new.routed);
+            },
+        );
+        return Ok(leave_to(Stage::ToServer));
+    }
+    if !may_open {
+        return Err(Reason::ExternalNoFlow);
+    }
+    let mut key = binding::key_of(&new.flow, forwarder);
+    // Through a virtual IP, a task chooses the port.
+    let is_any_port = forwarder.port == 0 && new.flow.protocol >> 8 != 0;
+    let exposes_node = is_any_port && (new.uplink == 0 || tables.node_at(&key.remote).is_some());
+    if exposes_node || is_for_tunnel(&key, config, tables) {
+        return Err(Reason::ExternalForbidden);
+    }
+    // An earlier forwarder of this address may have left one.
+    tables.unbind(&new.flow);
+    port::bind(&mut key, &new, tables)
+        .then_some(leave_to(Stage::ToServer))
+        .ok_or(Reason::ExternalNoPort)
+}
+
+/// Writes source address, uplink and MTU for a server.
+#[inline(always)]
+fn route<P: Skb, T: Tables>(
+    packet: &P,
+    server: &Address,
+    into: &mut Binding,
+    config: &Config,
+    tables: &T,
+) -> Option<()> {
+    if tables.is_own(server) {
+        (into.source, into.mtu) = (*server, LOOPBACK_MTU);
+        return Some(());
+    }
+    let route = packet.route_to(server, config.vxlan);
+    match is_mapped(server) {
+        true => by_uplink::<V4, _>(uplink_of::<V4>(route, config), into, tables),
+        false => by_uplink::<V6, _>(uplink_of::<V6>(route, config), into, tables),
+    }
+}
+
+#[inline(always)]
+fn by_uplink<G: Family, T: Tables>(interface: u32, into: &mut Binding, tables: &T) -> Option<()> {
+    let uplink = tables.uplink(interface)?;
+    let source = G::narrow(G::snat_address(uplink));
+    (into.source, into.uplink, into.mtu) = (G::wide(source), interface, uplink.mtu);
+    (source != G::Bits::default()).then_some(())
+}
+
+/// Whether another node would take the flow's packets for those of this node's tunnel.
+#[inline(always)]
+fn is_for_tunnel<T: Tables>(key: &SnatKey, config: &Config, tables: &T) -> bool {
+    let port = u16::from_be(key.remote_port);
+    match key.protocol == u32::from(UDP) {
+        true => port == config.vxlan_port,
+        false => u32::from(port) == config.bypass_port && tables.node_at(&key.remote).is_some(),
+    }
+}

@@ -1,0 +1,232 @@
+//! Who can reach a service from outside the cluster, and how a write changes that.
+//!
+//! [`ServiceSpec::access`] is the one definition that warnings, plans and `doctor` share. The nodes
+//! enforce it; see `plan/screening.rs` in the crate `routing`.
+
+mod addresses;
+mod clients;
+mod nodes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::{self, Display};
+use std::net::IpAddr;
+
+use ipnetwork::IpNetwork;
+
+use self::clients::Clients;
+pub use self::nodes::{banned_nodes_warning, hostnames};
+use crate::{PortConfig, Predefined, Protocol, ServiceSpec, labels, single_ports};
+
+/// Items that a message names before it counts the rest.
+const LISTED_MAX: usize = 10;
+
+/// A service's published ports and their filters. The default is that of no service.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// Each with its address; `None` stands for all.
+    ports: BTreeSet<(Port, Option<IpAddr>)>,
+    /// Then every port on which a task listens is open, and only published ones are filtered.
+    is_on_host_network: bool,
+    filters: Filters,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Filters {
+    clients: Clients,
+    rate: Option<u32>,
+    client_rate: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+enum Port {
+    Fixed(u32, Protocol),
+    /// Chosen by the cluster, and known by its target port.
+    Dynamic(u32, Protocol),
+}
+
+impl ServiceSpec {
+    /// Who can reach the service. Its labels must have been [applied](labels::apply).
+    #[must_use]
+    pub fn access(&self) -> Access {
+        let limit = |rate: u32| (rate != 0).then_some(rate);
+        let filters = self.endpoint.as_ref().map(|endpoint| Filters {
+            clients: Clients::of(endpoint),
+            rate: limit(endpoint.rate_limit),
+            client_rate: limit(endpoint.client_rate_limit),
+        });
+        Access {
+            ports: single_ports(self.ports()).map(|port| (Port::of(&port), port.ip())).collect(),
+            is_on_host_network: self.predefined_network() == Some(Predefined::Host),
+            filters: filters.unwrap_or_default(),
+        }
+    }
+}
+
+/// Says how a write widens access, and which of its restrictions and labels have no effect.
+#[must_use]
+pub fn warnings(before: Option<&ServiceSpec>, now: &ServiceSpec) -> Vec<String> {
+    let known = before.map(labels::ineffective).unwrap_or_default();
+    let mut texts: Vec<String> = labels::ineffective(now).difference(&known).cloned().collect();
+    let (old, new) = (before.map(ServiceSpec::access), now.access());
+    if old.as_ref() != Some(&new) {
+        texts.extend(new.ineffective());
+        let wider = old.iter().flat_map(|old| new.widenings(old));
+        texts.extend(wider.map(|how| format!("this change {how}")));
+    }
+    texts.into_iter().map(|text| format!("service {}: {text}", now.name)).collect()
+}
+
+impl Access {
+    /// Whether the service has a port with a list or a rate limit of its own.
+    #[must_use]
+    pub fn is_filtered(&self) -> bool {
+        !self.ports.is_empty() && self.filters != Filters::default()
+    }
+
+    /// Whether both have the same lists and rate limits.
+    #[must_use]
+    pub fn has_filters_of(&self, other: &Self) -> bool {
+        self.filters == other.filters
+    }
+
+    /// Whether it publishes ports on the host network.
+    #[must_use]
+    pub fn has_host_network_ports(&self) -> bool {
+        self.is_on_host_network && !self.ports.is_empty()
+    }
+
+    /// The service's deny list.
+    #[must_use]
+    pub fn denied(&self) -> &BTreeSet<IpNetwork> {
+        &self.filters.clients.denied
+    }
+
+    /// What is possible now and was not before, each as a verb phrase.
+    #[must_use]
+    pub fn widenings(&self, old: &Self) -> Vec<String> {
+        let mut texts = match (old.is_on_host_network, self.is_on_host_network) {
+            (false, true) => {
+                vec!["opens every port of its tasks through the host network".to_owned()]
+            }
+            (true, true) => {
+                let ports = listed(old.ports.difference(&self.ports).map(|(port, _)| port));
+                Vec::from_iter(ports.map(|ports| {
+                    format!("leaves {ports} open on the host network, where no filter applies now")
+                }))
+            }
+            (_, false) => self.opened_ports(old),
+        };
+        if !self.ports.is_empty() {
+            texts.extend(self.filters.widenings(&old.filters));
+        }
+        texts
+    }
+
+    fn opened_ports(&self, old: &Self) -> Vec<String> {
+        let mut opened: BTreeMap<Option<IpAddr>, Vec<Port>> = BTreeMap::new();
+        for (port, ip) in self.ports.difference(&old.ports) {
+            if !old.ports.contains(&(*port, None)) {
+                opened.entry(*ip).or_default().push(*port);
+            }
+        }
+        let text = |(ip, ports): (Option<IpAddr>, Vec<Port>)| {
+            let place = ip.map_or_else(|| "all addresses".to_owned(), |ip| ip.to_string());
+            Some(format!("opens {} on {place}", listed(ports)?))
+        };
+        opened.into_iter().filter_map(text).collect()
+    }
+
+    /// The restrictions that keep nobody out, and why.
+    fn ineffective(&self) -> Vec<String> {
+        let Some(flags) = listed(self.filters.flags()) else { return Vec::new() };
+        let why = if self.ports.is_empty() && self.is_on_host_network {
+            "no port is published. Name each port to filter with --publish \
+             mode=host,published=PORT,target=PORT"
+        } else if self.ports.is_empty() {
+            "no port is published, and overlay networks are not filtered. To isolate it from other \
+             services, use a separate network"
+        } else if self.ports.iter().all(|(_, ip)| ip.is_some_and(|ip| ip.is_loopback())) {
+            "all ports are on the loopback, and a node's own processes are not filtered"
+        } else {
+            return self.filters.overridden();
+        };
+        vec![format!("{flags} can have no effect: {why}")]
+    }
+}
+
+impl Filters {
+    fn rates(&self) -> [(&'static str, Option<u32>); 2] {
+        [("--limit-rate", self.rate), ("--limit-client-rate", self.client_rate)]
+    }
+
+    /// The flags of those that are set.
+    fn flags(&self) -> impl Iterator<Item = &'static str> {
+        let Clients { allowed, denied } = &self.clients;
+        let lists = [("--allow-from", !allowed.is_empty()), ("--deny-from", !denied.is_empty())];
+        let rates = self.rates().map(|(flag, rate)| (flag, rate.is_some()));
+        lists.into_iter().chain(rates).filter_map(|(flag, is_set)| is_set.then_some(flag))
+    }
+
+    fn widenings(&self, old: &Self) -> Vec<String> {
+        let mut texts = Vec::new();
+        if let Some(gained) = listed(self.clients.gained(&old.clients)) {
+            texts.push(match self.clients.allowed.is_empty() && !old.clients.allowed.is_empty() {
+                true => "removes the allow list".to_owned(),
+                false => format!("allows more clients, from {gained}"),
+            });
+        }
+        for ((flag, was), (_, is)) in old.rates().into_iter().zip(self.rates()) {
+            match (was, is) {
+                (Some(was), None) => texts.push(format!("removes {flag} {was}/s")),
+                (Some(was), Some(is)) if is > was => {
+                    texts.push(format!("raises {flag} from {was}/s to {is}/s"));
+                }
+                _ => {}
+            }
+        }
+        texts
+    }
+
+    /// Those that another filter makes pointless.
+    fn overridden(&self) -> Vec<String> {
+        let denied = listed(self.clients.overridden()).map(|networks| {
+            format!("--allow-from {networks} allows no client: the deny list takes precedence")
+        });
+        let rates = self.rate.zip(self.client_rate).filter(|(all, one)| one > all);
+        let rate = rates.map(|(all, _)| {
+            format!("--limit-client-rate is never reached: set it below --limit-rate {all}/s")
+        });
+        denied.into_iter().chain(rate).collect()
+    }
+}
+
+impl Port {
+    fn of(port: &PortConfig) -> Self {
+        match port.published_port {
+            0 => Self::Dynamic(port.target_port, port.protocol()),
+            number => Self::Fixed(number, port.protocol()),
+        }
+    }
+}
+
+impl Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Fixed(number, protocol) => write!(f, "{number}/{}", protocol.word()),
+            Self::Dynamic(target, protocol) => write!(f, "a port for {target}/{}", protocol.word()),
+        }
+    }
+}
+
+/// `a, b`, or `a, b and 7 more`; `None` without items.
+fn listed(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
+    let mut items = items.into_iter();
+    let first: Vec<String> = items.by_ref().take(LISTED_MAX).map(|it| it.to_string()).collect();
+    (!first.is_empty()).then(|| match items.count() {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,93 @@
+//! What each change of ports and filters is reported as.
+
+use std::collections::HashSet;
+
+use super::*;
+use crate::{NetworkAttachmentConfig, PublishMode};
+
+/// A spec from words: `80` publishes a port, `host` is the network, `NAME=VALUE` is a label.
+fn spec(words: &str) -> ServiceSpec {
+    let mut spec = ServiceSpec { name: "web".into(), ..ServiceSpec::default() };
+    for word in words.split_whitespace() {
+        if let Some((name, value)) = word.split_once('=') {
+            spec.labels.insert(format!("shoal.{name}"), value.into());
+        } else if let Ok(published_port) = word.parse() {
+            let port = PortConfig { published_port, target_port: 80, ..<_>::default() };
+            spec.endpoint.get_or_insert_default().ports.push(port);
+        } else {
+            let network = NetworkAttachmentConfig { target: word.into(), ..<_>::default() };
+            spec.task.get_or_insert_default().networks.push(network);
+        }
+    }
+    labels::apply(&mut spec, None).unwrap();
+    spec
+}
+
+#[test]
+fn each_way_to_widen_access_is_named_and_its_reverse_is_not() {
+    for (narrow, wide, text) in [
+        ("80", "80 81 0", "opens 81/tcp, a port for 80/tcp on all addresses"),
+        ("80 publish.80=127.0.0.1", "80", "opens 80/tcp on all addresses"),
+        ("80 publish.80=::1", "80 publish.80=::1,192.0.2.1", "opens 80/tcp on 192.0.2.1"),
+        ("80 allow-from=0.0.0.0/0", "80", "removes the allow list"),
+        ("80 allow-from=10.0.0.0/9", "80 allow-from=10.0.0.0/8", "clients, from 10.0.0.0/8"),
+        ("80 deny-from=::/0", "80 deny-from=fd00::1", "clients, from ::/0"),
+        ("80 deny-from=192.0.2.7", "80", "clients, from 192.0.2.7/32"),
+        ("80 limit-rate=5/s", "80 limit-rate=9/s", "raises --limit-rate from 5/s to 9/s"),
+        ("80 limit-client-rate=5/s", "80", "removes --limit-client-rate 5/s"),
+        ("80", "80 host", "opens every port"),
+        ("80 81 host", "80 host", "leaves 81/tcp open"),
+    ] {
+        let (narrow, wide) = (spec(narrow).access(), spec(wide).access());
+        let said = wide.widenings(&narrow);
+        assert!(said.len() == 1 && said[0].contains(text), "{text}: {said:?}");
+        assert_eq!(narrow.widenings(&wide), [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn other_lists_for_the_same_clients_widen_nothing() {
+    let split = spec("80 allow-from=10.0.0.0/9,10.128.0.0/9 deny-from=192.0.2.7");
+    assert_eq!(warnings(Some(&split), &spec("80 allow-from=10.0.0.0/8")), [""; 0]);
+}
+
+#[test]
+fn a_restriction_without_effect_is_warned_of_when_it_is_written() {
+    let mut misplaced = spec("80");
+    let container = misplaced.task.get_or_insert_default().container.get_or_insert_default();
+    container.labels = ["shoal.publish.80", "shoal.api"].map(|it| (it.into(), "x".into())).into();
+    for (spec, text) in [
+        (spec("allow-from=10.0.0.0/8"), "--allow-from can have no effect: no port"),
+        (spec("host deny-from=10.0.0.1"), "--publish mode=host"),
+        (spec("80 publish.80=::1 limit-rate=5/s"), "on the loopback"),
+        (
+            spec("80 allow-from=10.1.0.0/16,::/0 deny-from=10.0.0.0/8"),
+            "10.1.0.0/16 allows no client",
+        ),
+        (spec("80 limit-rate=5/s limit-client-rate=6/s"), "never reached"),
+        (
+            spec("80 allow_from=10.0.0.0/8 api=full"),
+            "shoal.allow_from is not a known option (did you mean shoal.allow-from?)",
+        ),
+        (misplaced, "shoal.publish.80 has no effect as a container label"),
+    ] {
+        let said = warnings(None, &spec);
+        assert!(said.len() == 1 && said[0].contains(text), "{text}: {said:?}");
+        assert_eq!(warnings(Some(&spec), &spec), [""; 0]);
+    }
+}
+
+#[test]
+fn a_port_keeps_its_address_unless_it_is_explicitly_opened() {
+    let (stored, open) = (spec("80 publish.80=127.0.0.1"), spec("80").ports()[0]);
+    let check = |port: PortConfig, on_all: HashSet<PortConfig>, host_ip| {
+        let mut endpoint = crate::EndpointSpec { ports: vec![port], ..<_>::default() };
+        endpoint.keep_addresses(stored.ports(), &on_all);
+        assert_eq!(endpoint.ports, [PortConfig { host_ip, ..port }]);
+    };
+    let in_host_mode = PortConfig { publish_mode: PublishMode::Host.into(), ..open };
+    for port in [open, in_host_mode, PortConfig { target_port: 81, ..open }] {
+        check(port, HashSet::new(), stored.ports()[0].host_ip);
+        check(port, [port].into(), None);
+    }
+}

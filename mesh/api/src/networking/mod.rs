@@ -1,0 +1,10 @@
+//! Networks, floating IPs, filters and the tunnel.
+
+pub mod access;
+pub mod address;
+pub mod bypass;
+pub mod deny_list;
+pub mod encryption;
+pub mod names;
+pub(crate) mod network;
+pub(crate) mod network_members;

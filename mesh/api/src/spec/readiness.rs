@@ -1,0 +1,335 @@
+//! Readiness checks: their options, and what a task's status says about its traffic.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+use std::time::Duration;
+
+use crate::balancing::{InvalidBalancing, written};
+use crate::{
+    BackendState, PortConfig, Protocol, ReadinessCheck, RouteBackend, ServiceSpec, Task,
+    TaskCondition, TaskState, TaskStatus, duration,
+};
+
+const PERIODS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_hours(1);
+const THRESHOLDS: RangeInclusive<u32> = 1..=100;
+const PATH_BYTES: usize = 512;
+
+const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
+const DEFAULT_START_PERIOD: Duration = Duration::from_mins(1);
+const DEFAULT_THRESHOLD: u32 = 2;
+
+/// What a check sends to a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Probe {
+    /// A TCP handshake, by default with the lowest target of the published TCP ports.
+    Tcp(Option<u16>),
+    /// A GET of this port and path, which must return a status from 200 to 399.
+    Http(u16, String),
+}
+
+impl FromStr for Probe {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        const FORMS: &str = "use tcp, tcp:PORT, http:PORT/PATH or none";
+        let port = |text: &str| {
+            let port = text.parse().ok().filter(|port| *port != 0);
+            port.ok_or_else(|| format!("the port must be a number from 1 to 65535: {FORMS}"))
+        };
+        match text.split_once(':') {
+            None if text == "tcp" => Ok(Self::Tcp(None)),
+            Some(("tcp", rest)) => port(rest).map(Some).map(Self::Tcp),
+            Some(("http", rest)) => {
+                let (number, path) = rest.split_once('/').unwrap_or((rest, ""));
+                let is_plain =
+                    |it: char| it.is_ascii_alphanumeric() || "-._~!$&'()*+,;=:@/?%".contains(it);
+                if path.len() >= PATH_BYTES {
+                    return Err(format!("the path must be at most {PATH_BYTES} bytes"));
+                }
+                if !path.chars().all(is_plain) {
+                    return Err("percent-encode the path, such as %20 for a space".to_owned());
+                }
+                Ok(Self::Http(port(number)?, format!("/{path}")))
+            }
+            Some(("https", _)) => Err(format!("checks do not use TLS: {FORMS}")),
+            _ => Err(FORMS.to_owned()),
+        }
+    }
+}
+
+impl fmt::Display for Probe {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Tcp(None) => write!(f, "tcp"),
+            Self::Tcp(Some(port)) => write!(f, "tcp:{port}"),
+            Self::Http(port, path) => write!(f, "http:{port}{path}"),
+        }
+    }
+}
+
+impl Probe {
+    /// The port to connect to, in a task with these published ports.
+    #[must_use]
+    pub fn port(&self, published: &[PortConfig]) -> Option<u16> {
+        match self {
+            Self::Tcp(Some(port)) | Self::Http(port, _) => Some(*port),
+            Self::Tcp(None) => {
+                // Clients may reorder the ports.
+                let tcp = published.iter().filter(|port| port.protocol() == Protocol::Tcp);
+                tcp.map(|port| port.target_port).min()?.try_into().ok()
+            }
+        }
+    }
+}
+
+/// Reads a probe; empty for `none`.
+///
+/// # Errors
+/// What is wrong with it.
+pub fn probe(text: &str) -> Result<String, String> {
+    if text == "none" { Ok(String::new()) } else { Ok(text.parse::<Probe>()?.to_string()) }
+}
+
+/// Reads an interval, a timeout or a start period, in nanoseconds.
+///
+/// # Errors
+/// No duration, or one out of range.
+pub fn period(text: &str) -> Result<u64, String> {
+    duration::nanos(text).and_then(checked_period)
+}
+
+fn checked_period(nanos: u64) -> Result<u64, String> {
+    let fits = PERIODS.contains(&Duration::from_nanos(nanos));
+    fits.then_some(nanos).ok_or_else(|| "use a duration from 100ms to 1h".to_owned())
+}
+
+/// Reads a number of results in a row.
+///
+/// # Errors
+/// No number, or one out of range.
+pub fn threshold(text: &str) -> Result<u32, String> {
+    checked_threshold(text.parse().unwrap_or(0))
+}
+
+fn checked_threshold(count: u32) -> Result<u32, String> {
+    let fits = THRESHOLDS.contains(&count);
+    fits.then_some(count).ok_or_else(|| "use a number from 1 to 100".to_owned())
+}
+
+/// Checks a spec's readiness options.
+///
+/// # Errors
+/// A value out of range, or an option that would have no effect.
+pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
+    let Some(check) = spec.readiness() else { return Ok(()) };
+    let period = |nanos| (nanos != 0).then(|| checked_period(nanos).map(drop));
+    let threshold = |count| (count != 0).then(|| checked_threshold(count).map(drop));
+    for (flag, given) in [
+        ("--ready-interval", period(check.interval_ns)),
+        ("--ready-timeout", period(check.timeout_ns)),
+        ("--ready-start-period", period(check.start_period_ns)),
+        ("--ready-failures", threshold(check.failures)),
+        ("--ready-successes", threshold(check.successes)),
+    ] {
+        let why = match given {
+            Some(Err(why)) => why,
+            Some(Ok(())) if check.probe.is_empty() => "it has no effect without --ready".to_owned(),
+            _ => continue,
+        };
+        return Err(InvalidBalancing::Value(flag, why));
+    }
+    let invalid = |why| InvalidBalancing::Value("--ready", why);
+    if check.probe.parse::<Probe>().map_err(invalid)?.port(spec.ports()).is_none()
+        && !spec.has_only_servers_with_ports()
+    {
+        return Err(invalid("the service publishes no TCP port: specify one, as in tcp:80".into()));
+    }
+    if spec.mode().is_job() {
+        return Err(InvalidBalancing::Conflict("--ready", "a job"));
+    }
+    Ok(())
+}
+
+impl ReadinessCheck {
+    /// From the start of one probe to the start of the next.
+    #[must_use]
+    pub fn interval(&self) -> Duration {
+        or(self.interval_ns, DEFAULT_PERIOD)
+    }
+
+    /// A probe that takes longer has failed.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        or(self.timeout_ns, DEFAULT_PERIOD)
+    }
+
+    /// How long a new task may fail before its update has failed.
+    #[must_use]
+    pub fn start_period(&self) -> Duration {
+        or(self.start_period_ns, DEFAULT_START_PERIOD)
+    }
+
+    /// The results in a row that make a task ready, or not ready.
+    #[must_use]
+    pub fn threshold(&self, is_success: bool) -> u32 {
+        match if is_success { self.successes } else { self.failures } {
+            0 => DEFAULT_THRESHOLD,
+            count => count,
+        }
+    }
+
+    /// All options with their defaults, by the names of their flags.
+    #[must_use]
+    pub fn options(&self) -> [(String, String); 6] {
+        [
+            ("ready", self.probe.clone()),
+            ("ready-interval", written(self.interval())),
+            ("ready-timeout", written(self.timeout())),
+            ("ready-start-period", written(self.start_period())),
+            ("ready-failures", self.threshold(false).to_string()),
+            ("ready-successes", self.threshold(true).to_string()),
+        ]
+        .map(|(name, value)| (name.to_owned(), value))
+    }
+}
+
+fn or(nanos: u64, default: Duration) -> Duration {
+    if nanos == 0 { default } else { Duration::from_nanos(nanos) }
+}
+
+impl ServiceSpec {
+    /// The readiness check of its tasks.
+    #[must_use]
+    pub fn readiness(&self) -> Option<&ReadinessCheck> {
+        self.task.as_ref()?.readiness.as_ref()
+    }
+
+    /// Changes that check. An empty one is left out.
+    pub fn edit_readiness(&mut self, edit: impl FnOnce(&mut ReadinessCheck)) {
+        let mut check = self.readiness().cloned().unwrap_or_default();
+        edit(&mut check);
+        let check = Some(check).filter(|it| *it != ReadinessCheck::default());
+        if check.as_ref() != self.readiness() {
+            self.task.get_or_insert_default().readiness = check;
+        }
+    }
+}
+
+impl Task {
+    /// Its readiness check.
+    #[must_use]
+    pub fn readiness(&self) -> Option<&ReadinessCheck> {
+        self.spec.as_ref()?.readiness.as_ref()
+    }
+
+    /// As its node has last reported, while its command runs.
+    #[must_use]
+    pub fn condition(&self) -> TaskCondition {
+        let runs = matches!(self.state(), TaskState::Starting | TaskState::Running);
+        self.status.as_ref().filter(|_| runs).map_or(TaskCondition::None, TaskStatus::condition)
+    }
+
+    /// Whether it has a readiness check, and fails it. A forwarder checks its route at least.
+    #[must_use]
+    pub fn is_not_ready(&self) -> bool {
+        self.condition() == TaskCondition::NotReady
+            && (self.readiness().is_some() || self.is_forwarder())
+    }
+
+    /// Whether it is running, or lacks only its first successful readiness check for that.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        self.state() == TaskState::Running || self.is_not_ready()
+    }
+
+    /// Why it does not get its full share of new connections, as users read it.
+    #[must_use]
+    pub fn traffic(&self) -> Option<&'static str> {
+        match self.condition() {
+            _ if self.drained && self.state() == TaskState::Running => Some("drained"),
+            TaskCondition::None => None,
+            TaskCondition::NotReady => Some("not ready"),
+            TaskCondition::Ejected => Some("ejected"),
+            TaskCondition::Recovering => Some("recovering"),
+        }
+    }
+}
+
+impl RouteBackend {
+    /// Whether it may have connections of its service, if only as a last resort.
+    #[must_use]
+    pub fn may_serve(&self) -> bool {
+        self.ring_state() != BackendState::Starting
+    }
+
+    /// Its state as a member of a ring: a task that is not ready yet competes like an active one.
+    #[must_use]
+    pub fn ring_state(&self) -> BackendState {
+        match self.state() {
+            BackendState::Starting if self.not_ready => BackendState::Active,
+            state => state,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ServiceMode, labels};
+
+    #[test]
+    fn a_probe_is_read_as_it_is_shown_and_others_are_refused_with_the_cause() {
+        for text in ["tcp", "tcp:5432", "http:80/", "http:8000/healthz?deep=1&a=%20"] {
+            assert_eq!(probe(text).as_deref(), Ok(text));
+        }
+        assert_eq!(["http:80", "none"].map(probe), [Ok("http:80/".into()), Ok(String::new())]);
+        for (text, cause) in [
+            ("", "use tcp,"),
+            ("udp:53", "use tcp,"),
+            ("tcp:0", "the port"),
+            ("tcp:65536", "the port"),
+            ("http://example.org/", "the port"),
+            ("https:443/", "TLS"),
+            ("http:80/a b", "percent-encode"),
+            ("http:80/\r\nHost: other", "percent-encode"),
+            (&format!("http:80/{}", "a".repeat(512)), "512 bytes"),
+        ] {
+            assert!(probe(text).is_err_and(|why| why.contains(cause)), "{text}");
+        }
+    }
+
+    #[test]
+    fn labels_set_the_options_and_those_without_effect_are_refused() {
+        let checked = |mode: ServiceMode, options: &[(&str, &str)]| {
+            let labels = options.iter().map(|(key, it)| (format!("shoal.{key}"), (*it).into()));
+            let mut spec =
+                ServiceSpec { mode: mode.into(), labels: labels.collect(), ..<_>::default() };
+            labels::apply(&mut spec, None).map_err(|it| it.to_string())?;
+            check(&spec).map_err(|it| it.to_string())?;
+            Ok::<_, String>(spec)
+        };
+        let all = [
+            ("ready", "tcp:80"),
+            ("ready-interval", "2s"),
+            ("ready-timeout", "500ms"),
+            ("ready-start-period", "5m"),
+            ("ready-failures", "3"),
+            ("ready-successes", "1"),
+        ];
+        let stored = checked(ServiceMode::Global, &all).unwrap();
+        assert_eq!(stored.readiness().unwrap().options(), all.map(|(a, b)| (a.into(), b.into())));
+        let mut bare = ServiceSpec { labels: [].into(), ..stored.clone() };
+        labels::apply(&mut bare, Some(&stored)).unwrap();
+        assert_eq!(bare.readiness(), None);
+        for (mode, option, cause) in [
+            (ServiceMode::GlobalJob, all[0], "a job"),
+            (ServiceMode::Global, all[1], "without --ready"),
+            (ServiceMode::Global, ("ready", "tcp"), "publishes no TCP port"),
+            (ServiceMode::Global, ("ready-timeout", "1ms"), "from 100ms"),
+            (ServiceMode::Global, ("ready-failures", "0"), "from 1 to 100"),
+        ] {
+            assert!(checked(mode, &[option]).is_err_and(|why| why.contains(cause)), "{option:?}");
+        }
+    }
+}

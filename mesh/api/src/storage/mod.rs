@@ -1,0 +1,6 @@
+//! Volumes, secrets and configs.
+
+pub(crate) mod files;
+pub mod local_volume;
+pub(crate) mod volume;
+pub mod volume_use;

@@ -1,0 +1,82 @@
+//! Node registration: stores what nodes report about themselves, in a new session and in
+//! heartbeats.
+
+use std::net::IpAddr;
+
+use shoal_api::encryption::is_public;
+use shoal_api::{Node, NodeState, NodeStatus, Obstacle, SessionRequest};
+
+use crate::draft::Draft;
+use crate::nodes::data_path;
+
+/// Stores what a new session says about its node. The node is `READY` then.
+pub(crate) fn register(draft: &mut Draft<'_>, request: &SessionRequest) {
+    let Some(node) = draft.node(&request.node_id) else { return };
+    let (mut node, level) = (Node::clone(node), node.feature_level());
+    if request.description.is_some() {
+        node.description.clone_from(&request.description);
+    }
+    if !request.data_path_addr.is_empty() {
+        node.data_path_addr.clone_from(&request.data_path_addr);
+    }
+    // Managers change their own addresses by another request.
+    if !request.addr.is_empty() && !node.is_manager() {
+        node.addr.clone_from(&request.addr);
+    }
+    // The status shows the address that the session came from, even if the managers keep another
+    // one.
+    let addr = if request.addr.is_empty() { &node.addr } else { &request.addr };
+    let host = addr.rsplit_once(':').map_or("", |(host, _)| host);
+    let addr = host.trim_matches(['[', ']']).to_owned();
+    // A private source says nothing: this leader may be behind the same NAT.
+    if let Some(source) = request.source_addr.parse().ok().filter(|source| is_public(*source)) {
+        let is_hidden = |own: IpAddr| !is_public(own) && own.is_ipv4() == source.is_ipv4();
+        let is_translated =
+            addr.parse() != Ok(source) && node.data_path_addr.parse().is_ok_and(is_hidden);
+        node.nat_addr = if is_translated { source.to_string() } else { String::new() };
+    }
+    node.status = Some(NodeStatus {
+        state: NodeState::Ready.into(),
+        addr,
+        obstacle: request.obstacle,
+        ..NodeStatus::default()
+    });
+    data_path::take(draft, &node);
+    if node.is_manager() && node.feature_level() > level {
+        // Its older release has stored the other managers without their levels: write them again.
+        let managers: Vec<_> = draft.nodes().filter(|it| it.is_manager()).cloned().collect();
+        for manager in managers {
+            let mut manager = Node::clone(&manager);
+            manager.meta.get_or_insert_default().updated_at_ns = draft.now().nanos();
+            draft.put(manager);
+        }
+    }
+    draft.put(node);
+}
+
+/// Stores what keeps a node from running new tasks, if that has changed.
+pub(crate) fn meets(draft: &mut Draft<'_>, node_id: &str, obstacle: Obstacle) {
+    let Some(node) = draft.node(node_id) else { return };
+    if node.obstacle() != obstacle {
+        let mut node = Node::clone(node);
+        node.status.get_or_insert_default().set_obstacle(obstacle);
+        draft.put(node);
+    }
+}
+
+/// Stores which root issued the certificate that a node uses, if that has changed.
+pub(crate) fn holds(draft: &mut Draft<'_>, node_id: &str, digest: &str) {
+    if digest.is_empty() {
+        return;
+    }
+    let Some(node) = draft.node(node_id) else { return };
+    if node.certificate.as_ref().is_none_or(|given| given.held_digest == digest) {
+        return;
+    }
+    let root = draft.cluster().and_then(|cluster| cluster.root_ca.as_ref());
+    if root.is_some_and(|root| root.trusted_digests().iter().any(|trusted| trusted == digest)) {
+        let mut node = Node::clone(node);
+        digest.clone_into(&mut node.certificate.get_or_insert_default().held_digest);
+        draft.put(node);
+    }
+}

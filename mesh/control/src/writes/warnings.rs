@@ -1,0 +1,76 @@
+//! Warnings about a write that was accepted. Every client shows them.
+//!
+//! The manager that serves the call collects them, so they cost the leader's loop nothing and do
+//! not depend on the leader's release.
+
+use shoal_api::access::{self, banned_nodes_warning, hostnames};
+use shoal_api::{Network, Node, NodeState, Service, ServiceSpec, constraint};
+
+use crate::store::Store;
+use crate::volumes;
+
+/// The warnings about a service that was created, updated or rolled back.
+///
+/// * `store`, `before` - as of before the write.
+#[must_use]
+pub fn service_warnings(store: &Store, before: Option<&ServiceSpec>, now: &Service) -> Vec<String> {
+    let Some(spec) = &now.spec else { return Vec::new() };
+    let mut warnings = access::warnings(before, spec);
+    warnings.extend(filters_on_nodes(store, before, spec));
+    warnings.extend(volumes::service_warnings(store, before, now));
+    warnings.extend(now.paused_warning());
+    warnings
+}
+
+/// The warnings about a new network.
+#[must_use]
+pub fn network_warnings(store: &Store, network: &Network) -> Vec<String> {
+    let nodes = names(store, |node| node.subnets_overlapping(network).next().is_some());
+    Vec::from_iter(nodes.map(|nodes| {
+        format!(
+            "network {}: {} overlaps a subnet in the host routes of these nodes: {nodes}. Its \
+             tasks cannot reach the hosts there: use another --subnet",
+            network.name(),
+            network.subnet
+        )
+    }))
+}
+
+/// Names the nodes that do not enforce a service's filters, and those that it bans.
+fn filters_on_nodes(
+    store: &Store,
+    before: Option<&ServiceSpec>,
+    spec: &ServiceSpec,
+) -> Vec<String> {
+    let (old, new) = (before.map(ServiceSpec::access).unwrap_or_default(), spec.access());
+    let mut texts = Vec::new();
+    if new.has_host_network_ports() && (new.is_filtered() || store.deny_lists().next().is_some()) {
+        let constraints = constraint::parse(spec.constraints()).unwrap_or_default();
+        let ignores =
+            |it: &Node| !it.filters_host_network() && constraint::matches(&constraints, it);
+        texts.extend(names(store, ignores).map(|nodes| {
+            format!(
+                "its ports on the host network are open to all clients on nodes of an older \
+                 release: upgrade {nodes}"
+            )
+        }));
+    }
+    // A silent node serves what it knew last, which does not include a new service.
+    if before.is_some() && !old.widenings(&new).is_empty() {
+        texts.extend(names(store, |node| node.state() != NodeState::Ready).map(|nodes| {
+            format!("these nodes keep its former ports and filters until they reconnect: {nodes}")
+        }));
+    }
+    let added = new.denied() - old.denied();
+    if !added.is_empty() {
+        texts.extend(banned_nodes_warning(&added, store.nodes().map(|node| &**node)));
+        texts.extend(names(store, |node| !node.has_deny_lists()).map(|nodes| {
+            format!("nodes of an older release ignore its deny list: upgrade {nodes}")
+        }));
+    }
+    texts.into_iter().map(|text| format!("service {}: {text}", spec.name)).collect()
+}
+
+fn names(store: &Store, is_meant: impl Fn(&Node) -> bool) -> Option<String> {
+    hostnames(store.nodes().map(|node| &**node).filter(|node| is_meant(node)))
+}

@@ -1,0 +1,29 @@
+//! The tables of forwarders and their bindings, for both runs of a case.
+
+use std::collections::BTreeMap;
+
+use shoal_datapath::abi::{Binding, FlowKey, Forwarder, GROWING_MIN, SnatKey, TaskKey};
+
+/// Bindings that the test bed has room for.
+pub const CAPACITY: usize = GROWING_MIN as usize / 4;
+
+/// `FORWARDERS`, `BINDINGS` and `BINDING_KEYS`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tables {
+    /// With the traffic of all CPUs.
+    pub forwarders: BTreeMap<TaskKey, Forwarder>,
+    /// By SNAT port.
+    pub bindings: BTreeMap<SnatKey, Binding>,
+    /// By flow.
+    pub keys: BTreeMap<FlowKey, SnatKey>,
+}
+
+impl Tables {
+    /// Stores a binding in place of any other of its port or its flow.
+    pub fn put(&mut self, key: SnatKey, binding: Binding) {
+        self.bindings.retain(|_, it| it.flow != binding.flow);
+        self.keys.retain(|_, it| *it != key);
+        self.bindings.insert(key, binding);
+        self.keys.insert(binding.flow, key);
+    }
+}

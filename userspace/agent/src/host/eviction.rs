@@ -1,0 +1,272 @@
+//! Eviction of tasks under disk pressure, on a manager.
+//!
+//! A task's ephemeral data may share a disk with the Raft log: its root, its anonymous volumes, and
+//! an engine's record of its output. When free bytes or inodes run low, the task that uses the most
+//! is stopped with that reason, and its data is deleted. No task is evicted unless that frees
+//! enough. Named volumes outlive their tasks, so they do not count; nor does a disk without a Raft
+//! log.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rustix::fs::{StatVfs, statvfs};
+use shoal_loops::supervise;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// Where a manager has its log, in the daemon's directory.
+const LOG: &str = "raft";
+/// Between two looks at the disk.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The disk is under pressure when less than its size divided by this is free.
+const THRESHOLD_DIVISOR: u64 = 50;
+/// Upper limit of that threshold.
+const THRESHOLD_MAX: Usage = Usage { bytes: 1 << 30, files: 500_000 };
+/// What `stat` counts blocks in, whatever the file system's are.
+const BLOCK: u64 = 512;
+
+/// Disk usage.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Usage {
+    bytes: u64,
+    files: u64,
+}
+
+/// Why a task is evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DiskPressure {
+    /// It has written so many bytes.
+    Bytes(u64),
+    /// It has made so many files.
+    Files(u64),
+}
+
+impl fmt::Display for DiskPressure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let disk = "the disk of this manager";
+        match self {
+            Self::Bytes(bytes) => {
+                let mib = bytes >> 20;
+                write!(
+                    f,
+                    "{disk} was nearly full, and the task had the highest disk usage: {mib} MiB"
+                )
+            }
+            Self::Files(files) => {
+                write!(
+                    f,
+                    "{disk} was nearly out of inodes, and the task had created the most \
+                     files: {files}"
+                )
+            }
+        }
+    }
+}
+
+/// Directories that running tasks write to, by the tasks' ids.
+type Writers = Arc<Mutex<HashMap<String, Vec<PathBuf>>>>;
+
+/// Monitors the disk until it is dropped.
+#[derive(Debug)]
+pub(crate) struct DiskMonitor {
+    writers: Writers,
+    /// The task that has to end.
+    most: watch::Receiver<Option<(String, DiskPressure)>>,
+    _watching: JoinSet<()>,
+}
+
+impl DiskMonitor {
+    pub(crate) fn watch(state_dir: PathBuf) -> Self {
+        let (tell, most) = watch::channel(None);
+        let writers = Writers::default();
+        let mut watching = JoinSet::new();
+        let watched = Arc::clone(&writers);
+        watching.spawn(supervise("room", async move {
+            let mut pause = CHECK_INTERVAL;
+            loop {
+                sleep(pause).await;
+                let begun = Instant::now();
+                let (state_dir, writers) = (state_dir.clone(), Arc::clone(&watched));
+                let look = tokio::task::spawn_blocking(move || look(&state_dir, &writers));
+                tell.send_replace(look.await.unwrap_or_default());
+                // Where nobody can be blamed, walking through all files must not keep a CPU
+                // busy.
+                pause = CHECK_INTERVAL.max(begun.elapsed() * 10);
+            }
+        }));
+        Self { writers, most, _watching: watching }
+    }
+
+    /// Waits until a task has to end. It counts until the writer goes, which is for when its files
+    /// are gone: else the next one would have to end for them.
+    ///
+    /// * `directories` - what it writes there goes with it.
+    pub(crate) async fn evicted(
+        &self,
+        task_id: &str,
+        directories: Vec<PathBuf>,
+    ) -> (DiskPressure, Writer) {
+        self.writers.lock().insert(task_id.to_owned(), directories);
+        let writer = Writer { writers: Arc::clone(&self.writers), task_id: task_id.to_owned() };
+        let mut most = self.most.clone();
+        let is_it = |most: &Option<(String, DiskPressure)>| {
+            most.as_ref().is_some_and(|(most, _)| most == task_id)
+        };
+        match most.wait_for(is_it).await.map(|most| most.clone()) {
+            Ok(Some((_, pressure))) => (pressure, writer),
+            // Nobody looks any more.
+            _ => std::future::pending().await,
+        }
+    }
+}
+
+/// A task that counts as long as this is there.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    writers: Writers,
+    task_id: String,
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        self.writers.lock().remove(&self.task_id);
+    }
+}
+
+/// The task that has to end, if one has to.
+fn look(state_dir: &Path, writers: &Writers) -> Option<(String, DiskPressure)> {
+    let lacking = lacking(&statvfs(state_dir).ok()?, 1)?;
+    if !state_dir.join(LOG).exists() {
+        return None;
+    }
+    let disk = fs::metadata(state_dir).ok()?.dev();
+    // Walking takes a while; tasks come and go meanwhile.
+    let writers = writers.lock().clone();
+    let taken = writers.into_iter().map(|(id, directories)| (id, below(directories, disk)));
+    choose(taken, lacking)
+}
+
+/// What a disk lacks to what has to be free; `None` while there is room.
+///
+/// * `times` - how many times as much has to be free as usual.
+pub(crate) fn lacking(disk: &StatVfs, times: u64) -> Option<DiskPressure> {
+    let short = |free: u64, size: u64, little: u64| {
+        ((size / THRESHOLD_DIVISOR).min(little) * times)
+            .checked_sub(free)
+            .filter(|lacking| *lacking > 0)
+    };
+    let [free, size] = [disk.f_bavail, disk.f_blocks].map(|it| it.saturating_mul(disk.f_frsize));
+    let bytes = short(free, size, THRESHOLD_MAX.bytes).map(DiskPressure::Bytes);
+    // A file system without a limit for its files says 0 to both.
+    bytes.or_else(|| {
+        short(disk.f_favail, disk.f_files, THRESHOLD_MAX.files).map(DiskPressure::Files)
+    })
+}
+
+/// The task that has taken most of what is lacking, if that is half of it at least.
+fn choose(
+    tasks: impl Iterator<Item = (String, Usage)>,
+    lacking: DiskPressure,
+) -> Option<(String, DiskPressure)> {
+    let (part, enough): (fn(&Usage) -> u64, _) = match lacking {
+        DiskPressure::Bytes(bytes) => (|taken| taken.bytes, bytes / 2),
+        DiskPressure::Files(files) => (|taken| taken.files, files / 2),
+    };
+    let (id, taken) = tasks.max_by_key(|(_, taken)| part(taken))?;
+    let pressure = match lacking {
+        DiskPressure::Bytes(_) => DiskPressure::Bytes(taken.bytes),
+        DiskPressure::Files(_) => DiskPressure::Files(taken.files),
+    };
+    (part(&taken) >= enough).then_some((id, pressure))
+}
+
+/// Bytes that all below a directory takes of its disk; 0 if there is no such directory.
+pub(crate) fn bytes_below(directory: PathBuf) -> u64 {
+    fs::metadata(&directory).map_or(0, |found| below(vec![directory], found.dev()).bytes)
+}
+
+/// What all below some directories takes of a disk. Tasks nest directories as deep as they like: no
+/// call per level.
+fn below(mut directories: Vec<PathBuf>, disk: u64) -> Usage {
+    let mut taken = Usage::default();
+    while let Some(directory) = directories.pop() {
+        // What goes away meanwhile, or has a path that is too long, does not count.
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let Ok(found) = entry.metadata() else { continue };
+            if found.dev() != disk {
+                continue;
+            }
+            taken.bytes += found.blocks() * BLOCK;
+            taken.files += 1;
+            if found.is_dir() {
+                directories.push(entry.path());
+            }
+        }
+    }
+    taken
+}
+
+/// Bytes that can be written to a directory's disk, with a margin before it comes under pressure.
+pub(crate) fn room_bytes(directory: &Path) -> std::io::Result<u64> {
+    let disk = statvfs(directory)?;
+    let threshold = (disk.f_blocks * disk.f_frsize / THRESHOLD_DIVISOR).min(THRESHOLD_MAX.bytes);
+    Ok((disk.f_bavail * disk.f_frsize).saturating_sub(2 * threshold))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_lacks_room_below_a_part_of_it_or_a_fixed_size() {
+        const GIB: u64 = 1 << 30;
+        let of = |[free, size]: [u64; 2], [files_free, files]: [u64; 2]| {
+            let mut disk = statvfs("/").unwrap();
+            (disk.f_frsize, disk.f_bavail, disk.f_blocks) = (1, free, size);
+            (disk.f_favail, disk.f_files) = (files_free, files);
+            lacking(&disk, 1)
+        };
+        assert_eq!(of([GIB, 50 * GIB], [0, 0]), None);
+        assert_eq!(of([0, 5 * GIB], [0, 0]), Some(DiskPressure::Bytes(GIB / 10)));
+        assert_eq!(of([GIB / 4, 1_000 * GIB], [0, 0]), Some(DiskPressure::Bytes(GIB / 4 * 3)));
+        assert_eq!(of([GIB, GIB], [200, 10_000]), None);
+        assert_eq!(of([GIB, GIB], [50, 10_000]), Some(DiskPressure::Files(150)));
+        assert_eq!(of([GIB, GIB], [0, 1 << 40]), Some(DiskPressure::Files(500_000)));
+    }
+
+    #[test]
+    fn the_task_that_has_taken_most_ends_if_that_helps() {
+        let check = |lacking, expected: Option<(&str, DiskPressure)>| {
+            let taken = |(id, bytes, files): (&str, u64, u64)| (id.into(), Usage { bytes, files });
+            let tasks = [("a", 10, 70), ("b", 90, 3), ("c", 20, 1)].map(taken).into_iter();
+            let expected = expected.map(|(id, pressure)| (id.to_owned(), pressure));
+            assert_eq!(choose(tasks, lacking), expected);
+        };
+        check(DiskPressure::Bytes(180), Some(("b", DiskPressure::Bytes(90))));
+        check(DiskPressure::Bytes(190), None);
+        check(DiskPressure::Files(140), Some(("a", DiskPressure::Files(70))));
+        check(DiskPressure::Files(150), None);
+    }
+
+    #[test]
+    fn all_files_below_a_directory_count_however_deep() {
+        let dir = tempfile::tempdir().unwrap();
+        let deep = dir.path().join("a/".repeat(500));
+        fs::create_dir_all(&deep).unwrap();
+        let disk = fs::metadata(dir.path()).unwrap().dev();
+        let taken = |disk| below(vec![dir.path().into()], disk);
+        let before = taken(disk);
+        fs::write(deep.join("file"), vec![7; 1 << 20]).unwrap();
+        let after = taken(disk);
+        assert!(after.bytes >= before.bytes + (1 << 20));
+        assert_eq!((before.files, after.files), (500, 501));
+        assert_eq!(taken(disk + 1), Usage::default());
+    }
+}

@@ -1,0 +1,140 @@
+//! The life of a forwarder: a task that runs nothing, and stands for an external backend.
+//!
+//! All that it has is in the kernel's maps, so one that a reboot has cleared is written again.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use shoal_api::TaskState;
+use shoal_api::external::Server;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::{End, RETRY, TaskLoop};
+use crate::backoff::Backoff;
+use crate::kernel::Kernel;
+use crate::network;
+use crate::task_state::desired_state::{DesiredState, reached};
+use crate::traffic::{Findings, Monitors};
+
+/// Without a packet for so long, handshakes and UDP sessions count as ended.
+const QUIET_TIME: Duration = Duration::from_secs(10);
+/// The longest that open connections delay the host's shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// By then, bindings were swept since the last new connection, so their count is exact.
+const SWEPT_AFTER: Duration = Duration::from_mins(1);
+/// Until the rings have changed, and once more for the sessions of a node that was late.
+const FAILOVER_DELAYS: [Duration; 2] = [Duration::from_millis(700), Duration::from_secs(6)];
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl TaskLoop {
+    pub(super) async fn forward(&mut self) -> End {
+        let server: Server = match self.task.external_backend().unwrap_or_default().parse() {
+            Ok(server) => server,
+            Err(why) => return End::rejected(format!("invalid external backend: {why}")),
+        };
+        let is_adopted = self.status.state() >= TaskState::Starting;
+        match network::forward(&self.kernel, &self.task, server).await {
+            Err(error) if !is_adopted => {
+                return End::rejected(format!("cannot forward to {server}: {error}"));
+            }
+            Err(_) => self.paths.mark_changed(),
+            Ok(()) => {}
+        }
+        self.advance(TaskState::Starting, "starting", 0);
+        self.sinks.measured.begin(&self.task, 0, is_adopted);
+        let (fails, failing) = watch::channel(false);
+        let failover = fail_over(self.kernel.clone(), self.task.id.clone(), failing);
+        tokio::select! {
+            () = self.serve(server, &fails) => {}
+            _ = failover => {}
+        }
+        End::shutdown(None)
+    }
+
+    /// Checks the backend until the forwarder is drained.
+    async fn serve(&mut self, server: Server, fails: &watch::Sender<bool>) {
+        let is_unchecked = self.status.state() < TaskState::Running;
+        let mut monitors = Monitors::new(
+            &self.task,
+            0,
+            Findings { is_unchecked, ..Findings::recall(&self.status) },
+        );
+        let (measured, routes) = (&self.sinks.measured, self.kernel.routes());
+        monitors.start_external(&self.task, server, self.peers.as_ref(), measured, routes);
+        let (mut desired, mut backoff) = (self.desired.clone(), Backoff::new(RETRY.0, RETRY.1));
+        loop {
+            tokio::select! {
+                findings = monitors.changed() => {
+                    self.found(&findings);
+                    fails.send_replace(findings.not_ready.is_some());
+                }
+                () = reached(&mut desired, DesiredState::Stop) => break,
+                // Encryption changes the MSS.
+                Ok(()) = self.paths.changed() => {
+                    if let Err(error) = network::forward(&self.kernel, &self.task, server).await {
+                        tracing::warn!(%error, "cannot update the forwarder to {server}; retrying");
+                        sleep(backoff.next_delay()).await;
+                        self.paths.mark_changed();
+                    }
+                }
+            }
+        }
+        let mut drained = pin!(self.drain());
+        loop {
+            tokio::select! {
+                () = &mut drained => return,
+                findings = monitors.changed() => fails.send_replace(findings.not_ready.is_some()),
+            };
+        }
+    }
+
+    /// Waits until its flows have ended, or its grace period.
+    async fn drain(&mut self) {
+        let began = Instant::now();
+        let (mut seen, mut quiet_since, mut deadline) = (0, None, Duration::MAX);
+        loop {
+            let (mut open, bytes) = self.sinks.measured.activity(&self.task.id);
+            if began.elapsed() >= SWEPT_AFTER {
+                open = self.sinks.measured.established(&self.task.id);
+            }
+            if std::mem::replace(&mut seen, bytes) != bytes {
+                quiet_since = Some(Instant::now());
+            }
+            let desired = self.desired.borrow().clone();
+            let limit = match desired.state {
+                // It has no routes any more.
+                DesiredState::Remove => Duration::ZERO,
+                _ if self.shutdown.has_begun() => desired.grace.min(SHUTDOWN_TIMEOUT),
+                _ => desired.grace,
+            };
+            let is_idle =
+                open == 0 && quiet_since.is_none_or(|since| since.elapsed() >= QUIET_TIME);
+            // A limit counts from when it is set.
+            deadline = deadline.min(began.elapsed().saturating_add(limit));
+            if is_idle || began.elapsed() >= deadline {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// Ends the UDP sessions whenever the backend fails its check: nothing else tells that it has died.
+async fn fail_over(
+    kernel: Kernel,
+    task_id: String,
+    mut failing: watch::Receiver<bool>,
+) -> Option<()> {
+    loop {
+        failing.wait_for(|fails| *fails).await.ok()?;
+        for delay in FAILOVER_DELAYS {
+            sleep(delay).await;
+            let still_fails = *failing.borrow();
+            if still_fails && let Err(error) = kernel.end_sessions(task_id.clone()).await {
+                tracing::warn!(%error, task.id = task_id, "failed to end a backend's UDP sessions");
+            }
+        }
+        failing.wait_for(|fails| !fails).await.ok()?;
+    }
+}

@@ -1,0 +1,140 @@
+//! Findings about quorum, certificates, nodes, network, addresses, volumes and dropped packets.
+
+use std::time::Duration;
+
+use shoal_api::{Cluster, DropSample, Node, NodeState, Obstacle, VolumeLocation, VolumeState};
+use shoal_datapath::Reason;
+use shoal_docker_model::document::{Managers, Reachability, Roots};
+
+use super::finding::{Area, Finding, Severity};
+use super::snapshot::{Snapshot, if_supported};
+use crate::client::Client;
+use crate::human::{ago, ahead};
+use crate::{address, network, volume};
+
+const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
+/// Drops that cost clients their connections, and that no filter has asked for.
+const HARMFUL_DROPS: [Reason; 10] = [
+    Reason::TcNoTask,
+    Reason::TcNoNode,
+    Reason::TaskNoBackend,
+    Reason::TaskNoPort,
+    Reason::TaskNoRoute,
+    Reason::FlowLost,
+    Reason::ExternalNoPort,
+    Reason::ExternalNoRoute,
+    Reason::WireguardMissing,
+    Reason::MeshNotEncrypted,
+];
+
+pub(super) async fn examine(client: &Client, state: &Snapshot) -> anyhow::Result<Vec<Finding>> {
+    let mut findings = Vec::from_iter(quorum(state));
+    let cluster = client.cluster().await?;
+    findings
+        .extend(state.listed.nodes.iter().filter_map(|it| certificate(&cluster, it, state.now_ns)));
+    findings
+        .extend(network::doctor::problems(client).await?.into_iter().map(|it| of_node(state, it)));
+    findings
+        .extend(address::troubles(client).await?.into_iter().map(|it| Area::Address.error("", it)));
+    let copies = if_supported(volume::locations::list(client, &[]).await)?;
+    findings.extend(copies.iter().filter_map(|it| volume(state, it)));
+    findings.extend(state.overview.drops.iter().filter_map(drops));
+    Ok(findings)
+}
+
+fn quorum(state: &Snapshot) -> Option<Finding> {
+    let (managers, nodes) = (Managers::of(&state.listed), &state.listed.nodes);
+    let seen = Vec::from_iter(nodes.iter().filter_map(|it| managers.reachability(it)));
+    let (all, up) =
+        (seen.len(), seen.iter().filter(|it| **it != Reachability::Unreachable).count());
+    (all > 1 && up <= all / 2 + 1).then(|| {
+        let message =
+            format!("{up} of {all} managers are reachable: one more failure loses the quorum");
+        Area::Quorum
+            .warning("", message)
+            .fix("Keep three or five managers running; `shoal node promote` adds one.")
+    })
+}
+
+fn certificate(cluster: &Cluster, node: &Node, now_ns: u64) -> Option<Finding> {
+    let (name, expiry) = (node.hostname(), node.certificate.as_ref()?.not_after_ns);
+    let lifetime = cluster.spec.as_ref().and_then(|it| it.ca.as_ref()?.node_cert_expiry_ns);
+    // A longer lifetime may have been set after it was issued.
+    let margin =
+        lifetime.map_or(CERTIFICATE_LIFETIME, Duration::from_nanos).min(CERTIFICATE_LIFETIME) / 10;
+    let finding = match expiry.checked_sub(now_ns).map(Duration::from_nanos) {
+        _ if expiry == 0 => return None,
+        None => Area::Certificate.error(name, format!("it expired {}", ago(expiry, now_ns))),
+        Some(left) if left < margin => {
+            Area::Certificate.warning(name, format!("it expires {}", ahead(expiry, now_ns)))
+        }
+        _ if Roots::of(cluster).is_current(node)? => return None,
+        _ => Area::Certificate.warning(name, "the root CA rotation waits for this node"),
+    };
+    Some(finding.fix("Check that the node's daemon runs and reaches the managers, and its clock."))
+}
+
+fn of_node(state: &Snapshot, (node, is_fault, message): (Node, bool, String)) -> Finding {
+    let (name, severity) =
+        (node.hostname(), if is_fault { Severity::Error } else { Severity::Warning });
+    match node.state() {
+        NodeState::Ready if node.obstacle() == Obstacle::None => {
+            Area::Network.finding(severity, name, message)
+        }
+        NodeState::Ready => Area::Node.finding(severity, name, message),
+        _ if rejoined(state, &node).is_some() => Area::Node.finding(severity, name, message).fix(format!("The host has joined again. Move this entry's volumes first, then run `shoal node rm {}`.", node.id)),
+        _ => Area::Node.finding(severity, name, message).fix(format!(
+            "Check the host and `systemctl status shoal` there. If it is gone: `shoal node rm {}`.",
+            node.id
+        )),
+    }
+}
+
+fn volume(state: &Snapshot, copy: &VolumeLocation) -> Option<Finding> {
+    let is_used = |name: &&String| state.services.iter().any(|it| it.name() == *name);
+    let service =
+        copy.bindings.iter().map(|it| &it.service).find(is_used).filter(|_| !copy.remote)?;
+    let (name, node) = (&copy.name, state.node(&copy.node_id));
+    let host = node.map_or(&*copy.node_id, Node::hostname);
+    let problem = match node.map(Node::state) {
+        None => format!("its node {host} was removed"),
+        Some(NodeState::Down) => format!("its node {host} is down"),
+        _ if copy.state() == VolumeState::Missing => format!("it was deleted from node {host}"),
+        _ if copy.moving.is_some() => {
+            return Some(Area::Volume.warning(name, format!("it is being moved from {host}")));
+        }
+        _ => return None,
+    };
+    let fix = match node.and_then(|it| rejoined(state, it)) {
+        Some(Node { id, .. }) => format!(
+            "The host has joined again. If it still has the data: `shoal volume move --use-existing {name} {id}`."
+        ),
+        None => format!("Restore it, or continue without the data: `shoal volume abandon {name}`."),
+    };
+    Some(
+        Area::Volume
+            .error(name, format!("{problem}, and service {service} needs its data"))
+            .fix(fix),
+    )
+}
+
+/// The ready node that has the hostname of one that is down.
+fn rejoined<'s>(state: &'s Snapshot, old: &Node) -> Option<&'s Node> {
+    let mut ready = state.listed.nodes.iter().filter(|it| it.state() == NodeState::Ready);
+    ready.find(|it| old.state() == NodeState::Down && it.hostname() == old.hostname())
+}
+
+fn drops(sample: &DropSample) -> Option<Finding> {
+    let reason =
+        HARMFUL_DROPS.iter().find(|it| it.name() == sample.reason && sample.packets >= 1.0)?;
+    let message = format!(
+        "{:.0} packets per second are dropped. {}",
+        sample.packets,
+        reason.meaning().trim()
+    );
+    Some(
+        Area::Traffic
+            .warning(&sample.reason, message)
+            .fix("`shoal trace` on a node shows the packets."),
+    )
+}

@@ -1,0 +1,89 @@
+//! Waits until the nodes have checked a service's external backends.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use shoal_api::{Node, NodeState, Service, ServiceSpec, Task, TaskState, constraint};
+use tokio::time::Instant;
+
+use super::poll_interval::PollInterval;
+use super::{NO_NODE_TIMEOUT, STUCK_TIMEOUT, passes};
+use crate::client::Client;
+use crate::propagation::unconfirmed;
+use crate::warn;
+
+/// Warns of each backend that some node finds not ready.
+///
+/// # Errors
+/// The write has changed the backends, and none is ready.
+pub(super) async fn wait(client: &Client, service: &Service) -> anyhow::Result<()> {
+    let Some(spec) = service.spec.as_ref().filter(|it| !it.backends().is_empty()) else {
+        return Ok(());
+    };
+    let specs = |of: &ServiceSpec| Vec::from_iter(of.backends().iter().map(|it| of.forwarder(it)));
+    let wanted = Vec::from_iter(spec.backends().iter().map(|it| service.forwarder(it)));
+    let (began, mut interval) = (Instant::now(), PollInterval::default());
+    let (tasks, nodes) = loop {
+        interval.tick().await;
+        let (mut tasks, nodes) = match forwarders(client, service).await {
+            Err(error) if passes(&error) && began.elapsed() < STUCK_TIMEOUT => continue,
+            result => result?,
+        };
+        tasks.retain(|task| task.spec.as_deref().is_some_and(|it| wanted.contains(it)));
+        let covered: BTreeSet<_> = tasks.iter().map(Task::external_backend).collect();
+        let limit = if covered.is_empty() { NO_NODE_TIMEOUT } else { STUCK_TIMEOUT };
+        if covered.len() == wanted.len() && tasks.iter().all(Task::is_up)
+            || began.elapsed() >= limit
+        {
+            break (tasks, nodes);
+        }
+    };
+    warn::print(spec.backends().iter().filter_map(|it| trouble(&it.address, &tasks, &nodes)));
+    let name = service.name();
+    if service.previous_spec.is_none() && wanted.iter().any(|it| it.readiness.is_none()) {
+        warn::print([format!(
+            "service {name} publishes no TCP port, so its backends are not checked: \
+                 add --ready tcp:PORT"
+        )]);
+    }
+    ensure!(
+        tasks.iter().any(|it| is_ready(it) && !it.drained)
+            || spec.backends().iter().all(|it| it.weight == 0)
+            || service.previous_spec.as_ref().map(specs) == Some(wanted),
+        "service {name}: no external backend is ready\n`shoal service ps {name}` shows more; the \
+         service was not removed"
+    );
+    unconfirmed(client, &nodes).await.map(drop)
+}
+
+/// The service's wanted forwarders on ready nodes, and those nodes.
+async fn forwarders(client: &Client, service: &Service) -> anyhow::Result<(Vec<Task>, Vec<Node>)> {
+    let mut tasks = client.tasks_and_forwarders(&[&service.id], &[]).await?;
+    let mut nodes = client.nodes().await?;
+    let constraints = service.spec.as_ref().map(ServiceSpec::constraints).unwrap_or_default();
+    let constraints = constraint::parse(constraints).unwrap_or_default();
+    nodes
+        .retain(|node| node.state() == NodeState::Ready && constraint::matches(&constraints, node));
+    tasks.retain(|task| {
+        task.is_forwarder()
+            && task.desired_state() == TaskState::Running
+            && nodes.iter().any(|node| node.id == task.node_id)
+    });
+    Ok((tasks, nodes))
+}
+
+fn is_ready(forwarder: &Task) -> bool {
+    forwarder.state() == TaskState::Running && !forwarder.is_not_ready()
+}
+
+fn trouble(address: &str, tasks: &[Task], nodes: &[Node]) -> Option<String> {
+    let own = Vec::from_iter(tasks.iter().filter(|it| it.external_backend() == Some(address)));
+    if own.is_empty() {
+        return Some(format!("backend {address}: no active node meets the service's constraints"));
+    }
+    let failing = Vec::from_iter(own.into_iter().filter(|it| !is_ready(it)));
+    let why = Some(&*failing.first()?.status.as_ref()?.err).filter(|it| !it.is_empty());
+    let nodes = nodes.iter().filter(|node| failing.iter().any(|it| it.node_id == node.id));
+    let names = shoal_api::access::hostnames(nodes)?;
+    Some(format!("backend {address}, from {names}: {}", why.unwrap_or("not checked yet")))
+}

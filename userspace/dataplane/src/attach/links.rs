@@ -1,0 +1,279 @@
+//! Programs on interfaces, so that they stay when this process ends and change without a gap.
+//!
+//! A link is pinned as `links/NAME-IFINDEX`. Loading again swaps the program under the pinned link;
+//! a link whose interface is gone is replaced. Kernels without tcx get a clsact filter at a fixed
+//! place, which survives by itself and is replaced in that place.
+
+use std::error::Error as StdError;
+use std::os::fd::BorrowedFd;
+
+use aya::Ebpf;
+use aya::maps::{MapData, ProgramArray};
+use aya::programs::links::{FdLink, PinnedLink};
+use aya::programs::tc::{SchedClassifierLink, TcAttachOptions, TcHandle};
+use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
+use shoal_datapath::abi::{maps::STAGES, programs, tail_calls};
+use tracing::{debug, info};
+
+use crate::attach::clsact::{attach_clsact, clsact_handle, detach_clsact};
+use crate::attach::vlan;
+use crate::attach::xdp::XdpLinks;
+use crate::bpf::pins::{Pins, split_pin_name};
+use crate::bpf::sys;
+use crate::bpf_maps::maps;
+use crate::error::{Error, LoadError};
+use crate::host::loopback::LOOPBACK;
+use crate::host::net::Interface;
+use crate::options::{Options, TcMode, XdpMode};
+
+/// Name of uplinks' pinned links.
+const UPLINK_TC: &str = "uplink-tc";
+
+type Cause = Box<dyn StdError + Send + Sync>;
+
+/// How TC programs are attached, once that is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tc {
+    Tcx,
+    Clsact,
+}
+
+impl Tc {
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Tcx => "tcx",
+            Self::Clsact => "clsact",
+        }
+    }
+}
+
+/// Attaches programs and pins their links.
+#[derive(Debug)]
+pub(crate) struct Links {
+    ebpf: Ebpf,
+    pins: Pins,
+    mode: TcMode,
+    /// Our clsact filter's place.
+    handle: TcHandle,
+    /// What the first attachment found out.
+    tc: Option<Tc>,
+    xdp: XdpLinks,
+}
+
+/// What came of an uplink.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Attached {
+    /// How XDP runs there.
+    pub(crate) xdp: &'static str,
+    /// Programs that were not there yet.
+    pub(crate) new: usize,
+}
+
+impl Links {
+    /// * `ebpf` - with its programs loaded.
+    pub(crate) fn new(ebpf: Ebpf, pins: Pins, options: &Options) -> Self {
+        let handle = clsact_handle(options);
+        let xdp = XdpLinks::new(pins.clone());
+        Self { ebpf, pins, mode: options.tc, handle, tc: None, xdp }
+    }
+
+    /// From now on, attaches these programs, and gives back those that it attached until now.
+    pub(crate) fn exchange(&mut self, ebpf: &mut Ebpf) {
+        std::mem::swap(&mut self.ebpf, ebpf);
+    }
+
+    pub(crate) fn tc(&self) -> Option<Tc> {
+        self.tc
+    }
+
+    pub(crate) fn xdp(&mut self) -> &mut XdpLinks {
+        &mut self.xdp
+    }
+
+    /// Puts the stages where hooks look for them. Must precede every attachment of a hook.
+    pub(crate) fn put_stages(&mut self) -> Result<(), Error> {
+        let mut map: ProgramArray<MapData> = maps::open(&self.pins.maps().join(STAGES), STAGES)?;
+        for (index, name) in tail_calls() {
+            let program = classifier(&mut self.ebpf, name)?;
+            let cause = |cause| Error::Program { name: name.to_owned(), cause };
+            map.set(index, program.fd().map_err(cause)?, 0).map_err(maps::failed(STAGES))?;
+        }
+        Ok(())
+    }
+
+    /// Puts a TC program on the one interface that has it as `name`. True if there was none.
+    pub(crate) fn attach_tc(
+        &mut self,
+        program: &'static str,
+        name: &str,
+        interface: &Interface,
+    ) -> Result<bool, Error> {
+        let new = self.put_tc(program, name, interface)?;
+        self.pins.remove_links(name, &[interface.index])?;
+        Ok(new)
+    }
+
+    /// Removes the pinned links of this name, whose interface is gone.
+    pub(crate) fn forget(&self, name: &str) -> Result<(), Error> {
+        self.pins.remove_links(name, &[])
+    }
+
+    /// Puts a TC program on an interface's ingress, instead of the one that the last process put
+    /// there as `name`. True if there was none.
+    pub(crate) fn put_tc(
+        &mut self,
+        program: &'static str,
+        name: &str,
+        interface: &Interface,
+    ) -> Result<bool, Error> {
+        let attach_failed =
+            |cause: Cause| Error::Attach { program, interface: interface.name.clone(), cause };
+        let classifier = classifier(&mut self.ebpf, program)?;
+        let pins = &self.pins;
+        let by_tcx = match (self.tc, self.mode) {
+            (Some(Tc::Clsact), _) | (None, TcMode::Clsact) => None,
+            (Some(Tc::Tcx), _) | (None, TcMode::Tcx) => {
+                Some(Self::attach_tcx(pins, classifier, name, interface).map_err(attach_failed)?)
+            }
+            (None, TcMode::Auto) => match Self::attach_tcx(pins, classifier, name, interface) {
+                Ok(new) => Some(new),
+                Err(error) => {
+                    info!(%error, "tcx is not supported: using clsact filters");
+                    None
+                }
+            },
+        };
+        if let Some(new) = by_tcx {
+            // A filter of an earlier start in the other mode would see each packet again.
+            detach_clsact(&interface.name, self.handle);
+            self.tc = Some(Tc::Tcx);
+            Ok(new)
+        } else {
+            let new =
+                attach_clsact(classifier, &interface.name, self.handle).map_err(attach_failed)?;
+            self.pins.remove_link_on(name, interface.index)?;
+            self.tc = Some(Tc::Clsact);
+            Ok(new)
+        }
+    }
+
+    /// Puts the program on a task's loopback that leads its questions to its name server, if it has
+    /// one.
+    ///
+    /// Always as a filter: it goes with the task's namespace, where a link's pin would stay.
+    pub(crate) fn lead_to_names(&mut self, netns: BorrowedFd<'_>) -> Result<(), Error> {
+        let program = programs::NAMES_TC;
+        let classifier = classifier(&mut self.ebpf, program)?;
+        let attached =
+            sys::in_netns(netns, || Ok(attach_clsact(classifier, LOOPBACK, self.handle)));
+        let attached = attached.map_err(Error::io("enter the task's namespace"))?;
+        let interface = LOOPBACK.to_owned();
+        attached.map(drop).map_err(|cause| Error::Attach { program, interface, cause })
+    }
+
+    fn attach_tcx(
+        pins: &Pins,
+        program: &mut SchedClassifier,
+        name: &str,
+        interface: &Interface,
+    ) -> Result<bool, Cause> {
+        let pin = pins.link(name, interface.index);
+        if pin.exists() {
+            let mut swapped = || -> Result<(), Cause> {
+                let link: SchedClassifierLink =
+                    FdLink::from(PinnedLink::from_pin(&pin)?).try_into()?;
+                let id = program.attach_to_link(link)?;
+                // The pin holds the link; ours may go.
+                drop(program.take_link(id)?);
+                Ok(())
+            };
+            match swapped() {
+                Ok(()) => return Ok(false),
+                // It was detached, or its interface is gone and the index is used again.
+                Err(error) => debug!(%error, pin = %pin.display(), "cannot reuse the pinned link"),
+            }
+            pins.remove_link_on(name, interface.index)?;
+        }
+        let id = program.attach_with_options(
+            &interface.name,
+            TcAttachType::Ingress,
+            TcAttachOptions::TcxOrder(LinkOrder::first()),
+        )?;
+        let link: FdLink = program.take_link(id)?.try_into()?;
+        link.pin(&pin)?;
+        Ok(true)
+    }
+
+    /// Puts an uplink's programs on an interface.
+    ///
+    /// * `mode` - `None` where XDP is not considered.
+    /// * `must` - native XDP that is asked for and refused is an error. Else TC does its work.
+    pub(crate) fn attach_uplink(
+        &mut self,
+        mode: Option<XdpMode>,
+        must: bool,
+        uplink: &Interface,
+    ) -> Result<Attached, LoadError> {
+        let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
+        let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
+        let (xdp, new_xdp) = match mode.filter(|_| !uplink.is_l3) {
+            Some(mode) => self.xdp.attach(&self.ebpf, (mode, must), uplink)?,
+            None => ("off", false),
+        };
+        Ok(Attached { xdp, new: usize::from(new_tc) + usize::from(new_xdp) })
+    }
+
+    /// Takes uplinks' programs from all interfaces but these, by index.
+    ///
+    /// * `others` - interfaces that may have what no pin tells of.
+    pub(crate) fn leave_uplinks<'a>(
+        &mut self,
+        uplinks: &[u32],
+        others: impl Iterator<Item = &'a Interface>,
+    ) -> Result<(), Error> {
+        self.pins.remove_links(UPLINK_TC, uplinks)?;
+        self.xdp.leave(uplinks)?;
+        others.for_each(|interface| release(&self.pins, interface, self.handle));
+        Ok(())
+    }
+
+    /// Removes the pinned links of tasks whose interface is not among these.
+    pub(crate) fn sweep_tasks(&self, interfaces: &[Interface]) -> Result<(), Error> {
+        for pin in self.pins.link_names()? {
+            if let Some((of, index)) = split_pin_name(&pin)
+                && let Some(name) = of.strip_prefix("task-")
+                && !interfaces.iter().any(|known| known.name == name && known.index == index)
+            {
+                self.pins.remove_link(&pin)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Name of the pinned link of a task's interface, without its index.
+pub(crate) fn task_link(interface: &str) -> String {
+    format!("task-{interface}")
+}
+
+fn classifier<'a>(
+    ebpf: &'a mut Ebpf,
+    name: &'static str,
+) -> Result<&'a mut SchedClassifier, Error> {
+    let missing = Error::Object { what: "program", name };
+    match ebpf.program_mut(name).map(<&mut SchedClassifier>::try_from) {
+        Some(Ok(program)) => Ok(program),
+        _ => Err(missing),
+    }
+}
+
+/// Takes from an interface what no pin holds: our clsact filter, and what native XDP changed.
+pub(crate) fn release(pins: &Pins, interface: &Interface, handle: TcHandle) {
+    detach_clsact(&interface.name, handle);
+    vlan::restore(pins, interface);
+}
+
+/// The program that a network's tasks need.
+pub(crate) fn program_on(vni: u32) -> &'static str {
+    if vni == 0 { programs::TASK_TC } else { programs::OVERLAY_TC }
+}

@@ -1,0 +1,11 @@
+//! Attaches the programs to NICs, with TC and XDP.
+
+pub(crate) mod clsact;
+pub(crate) mod drivers;
+pub(crate) mod links;
+pub(crate) mod uplinks;
+pub(crate) mod vlan;
+pub(crate) mod xdp;
+pub(crate) mod xdp_boot;
+pub(crate) mod xdp_root;
+pub(crate) mod xdp_trial;

@@ -1,0 +1,109 @@
+//! XDP from boot on: the root program is attached before the link is up, where a reset of the NIC
+//! harms nobody.
+//!
+//! The daemon lists the NICs in a file, which the next boot reads and removes. XDP is then
+//! [on trial](crate::attach::xdp_trial), so a NIC that does not work with it boots without it next
+//! time.
+
+use std::fmt::Write as _;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use tracing::{info, warn};
+
+use crate::attach::drivers::MTU_MAX;
+use crate::attach::vlan;
+use crate::attach::xdp_root::{Cause, NATIVE, XdpRoot};
+use crate::bpf::pins::Pins;
+use crate::bpf::sys;
+use crate::error::{Error, LoadError, chain};
+use crate::host::net::{Interface, Net};
+
+/// How long a boot waits for NICs whose driver is still loading.
+const NIC_TIMEOUT: Duration = Duration::from_secs(10);
+const NIC_POLL: Duration = Duration::from_millis(50);
+/// Names of notes among the pins: the trial is not decided yet, and it has failed.
+pub(crate) const TRIAL: &str = "attached-at-boot";
+pub(crate) const FAILED: &str = "detached-after-boot";
+
+/// A NIC's line in the list: permanent MAC and driver. Names and indexes change between boots.
+fn line(nic: &Interface) -> Option<String> {
+    let mac = nic.permanent_mac.or(nic.mac)?.map(|byte| format!("{byte:02x}")).join(":");
+    Some(format!("{mac} {}", sys::driver(&nic.name).ok()?))
+}
+
+/// Makes the file list these NICs; without any, there is no file.
+pub(crate) fn write_list(file: &Path, nics: &[Interface]) -> io::Result<()> {
+    let mut text = String::new();
+    for line in nics.iter().filter_map(line) {
+        let _ = writeln!(text, "{line}");
+    }
+    if fs::read_to_string(file).unwrap_or_default() == text {
+        return Ok(());
+    }
+    if text.is_empty() { fs::remove_file(file) } else { fs::write(file, text) }
+}
+
+/// Attaches the root program to the NICs that `file` lists and that are still down, and removes the
+/// file. Returns the names of those that got it.
+///
+/// # Errors
+/// The file cannot be read or removed, or there is no place for pins. A NIC that refuses is logged,
+/// and runs with TC alone.
+pub async fn attach_at_boot(pin_dir: &Path, file: &Path) -> Result<Vec<String>, LoadError> {
+    let text = match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        read => read.map_err(Error::io(format!("read {}", file.display())))?,
+    };
+    // For good, before a driver could crash the host.
+    let dir = file.parent().unwrap_or(file);
+    let removed = fs::remove_file(file).and_then(|()| fs::File::open(dir)?.sync_all());
+    removed.map_err(Error::io(format!("remove {}", file.display())))?;
+    let pins = Pins::open(pin_dir)?;
+    let net = Net::open().map_err(Error::io("open a netlink socket"))?;
+    let mut awaited: Vec<&str> = text.lines().collect();
+    let (mut attached, deadline) = (Vec::new(), Instant::now() + NIC_TIMEOUT);
+    while !awaited.is_empty() && Instant::now() < deadline {
+        for nic in net.interfaces().await? {
+            let Some(at) = line(&nic).and_then(|line| awaited.iter().position(|it| *it == line))
+            else {
+                continue;
+            };
+            match attach(&pins, &nic) {
+                Ok(()) => {
+                    info!(interface = %nic.name, "XDP is attached");
+                    attached.push(nic.name);
+                }
+                // Renamed by udev meanwhile.
+                Err(_) if net.by_name(&nic.name).await?.is_none() => continue,
+                Err(cause) => {
+                    warn!(interface = %nic.name, why = chain(cause.as_ref()), "XDP not attached");
+                }
+            }
+            awaited.swap_remove(at);
+        }
+        if !awaited.is_empty() {
+            tokio::time::sleep(NIC_POLL).await;
+        }
+    }
+    for nic in awaited {
+        warn!(nic, "XDP not attached: the NIC no longer exists");
+    }
+    Ok(attached)
+}
+
+fn attach(pins: &Pins, nic: &Interface) -> Result<(), Cause> {
+    if nic.up {
+        return Err("its link is up already".into());
+    }
+    if nic.mtu > MTU_MAX {
+        return Err(format!("its MTU is above {MTU_MAX}").into());
+    }
+    XdpRoot::open(pins)?.attach(NATIVE, nic.index)?;
+    if let Err(error) = vlan::keep_tags(pins, nic).and_then(|()| pins.note(TRIAL)) {
+        pins.remove_link_on(NATIVE, nic.index)?;
+        return Err(format!("VLAN tags would be lost: {error}").into());
+    }
+    Ok(())
+}

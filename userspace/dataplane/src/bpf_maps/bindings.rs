@@ -1,0 +1,120 @@
+//! The bindings of flows to external backends. The programs reuse their ports by themselves; the
+//! daemon only frees the memory of those that have expired, and counts the rest.
+
+use std::collections::{BTreeMap, HashMap as StdHashMap};
+use std::os::fd::AsFd as _;
+use std::path::Path;
+
+use aya::maps::{HashMap, IterableMap as _, MapData};
+use shoal_datapath::abi::{BINDINGS_MAX, Binding, FlowKey, OPEN, SnatKey, TaskKey, maps};
+use shoal_datapath::external::is_of;
+use shoal_datapath::wire::protocol::TCP;
+
+use crate::bpf::sys;
+use crate::bpf_maps::forwarders::Forwarders;
+use crate::bpf_maps::inner_maps::LazyHash;
+use crate::bpf_maps::maps::{io_failed, remove};
+use crate::error::Error;
+
+/// `BINDINGS` and `BINDING_KEYS`.
+pub(crate) struct Bindings {
+    by_port: LazyHash<SnatKey, Binding>,
+    by_flow: LazyHash<FlowKey, SnatKey>,
+}
+
+/// Handles of its own to both, for another thread.
+pub(crate) struct Sweep {
+    by_port: HashMap<MapData, SnatKey, Binding>,
+    by_flow: HashMap<MapData, FlowKey, SnatKey>,
+    /// How many bindings the last run saw.
+    seen: u32,
+}
+
+/// The bindings that hold their ports.
+#[derive(Debug, Default)]
+pub(crate) struct Census {
+    /// TCP connections that neither end has closed, by forwarder.
+    pub(crate) open: BTreeMap<TaskKey, u64>,
+    /// The most towards one port of one server.
+    pub(crate) busiest: u64,
+}
+
+/// From this many bindings on, the tables are swept continuously.
+const BUSY: u32 = BINDINGS_MAX / 4;
+/// From this many on, only those that hold their ports stay. In a full table, a new flow can only
+/// replace one to its own server, so a flood of one service would shut the others out.
+const CROWDED: u32 = BINDINGS_MAX / 2;
+
+impl Bindings {
+    pub(crate) fn take_over(dir: &Path) -> Result<Self, Error> {
+        Ok(Self {
+            by_port: LazyHash::take_over(dir, maps::BINDINGS)?,
+            by_flow: LazyHash::take_over(dir, maps::BINDING_KEYS)?,
+        })
+    }
+
+    /// Creates the tables, unless they exist.
+    pub(crate) fn provide(&mut self) -> Result<(), Error> {
+        self.by_port.provide(BINDINGS_MAX)?;
+        self.by_flow.provide(BINDINGS_MAX)
+    }
+
+    /// `None` on a node that has never had a forwarder.
+    pub(crate) fn sweep(&self) -> Option<Sweep> {
+        Some(Sweep { by_port: self.by_port.reopen()?, by_flow: self.by_flow.reopen()?, seen: 0 })
+    }
+}
+
+impl Sweep {
+    /// Whether the next run should follow soon.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.seen >= BUSY
+    }
+
+    /// With full tables, this takes a second or two.
+    pub(crate) fn run(&mut self, forwarders: &Forwarders, now: u32) -> Result<Census, Error> {
+        let (known, is_crowded) = (forwarders.all(), std::mem::take(&mut self.seen) >= CROWDED);
+        let is_over = |key: &SnatKey, it: &Binding| {
+            let task = TaskKey::of(&it.flow);
+            // A forwarder may have come since.
+            let is_its = |forwarder: &_| is_of(key, &it.flow, forwarder);
+            // A handshake gets a second.
+            it.has_expired(now)
+                || is_crowded && !it.holds_port(now) && it.seen + 1 < now
+                || !(known.get(&task).is_some_and(is_its)
+                    || forwarders.get(task).as_ref().is_some_and(is_its))
+        };
+        let mut open = BTreeMap::new();
+        let (mut over, mut by_server) = (Vec::new(), StdHashMap::<SnatKey, u64>::new());
+        sys::walk_hash::<SnatKey, Binding>(self.by_port.map().fd().as_fd(), |keys, bindings| {
+            for (key, binding) in keys.iter().zip(bindings) {
+                self.seen += 1;
+                if is_over(key, binding) {
+                    over.push(*key);
+                } else if binding.holds_port(now) {
+                    *by_server.entry(SnatKey { port: 0, ..*key }).or_default() += 1;
+                    let is_open = key.protocol == u32::from(TCP)
+                        && binding.client_end | binding.server_end == OPEN;
+                    *open.entry(TaskKey::of(&binding.flow)).or_default() += u64::from(is_open);
+                }
+            }
+        })
+        .map_err(io_failed(maps::BINDINGS))?;
+        for key in over {
+            // The programs may have given the port to another flow since.
+            let Some(binding) = self.by_port.get(&key, 0).ok().filter(|it| is_over(&key, it))
+            else {
+                continue;
+            };
+            // As in the programs, whoever removes the key may remove the binding.
+            let is_mine = match self.by_flow.get(&binding.flow, 0) {
+                Ok(held) if held == key => self.by_flow.remove(&binding.flow).is_ok(),
+                _ => self.by_port.get(&key, 0).is_ok_and(|it| it == binding),
+            };
+            if is_mine {
+                remove(&mut self.by_port, &key, maps::BINDINGS)?;
+            }
+        }
+        Ok(Census { open, busiest: by_server.into_values().max().unwrap_or(0) })
+    }
+}

@@ -1,0 +1,226 @@
+//! The [`Meter`] of the pinned maps: connection counters, occupancy and the flow log.
+
+use std::collections::{BTreeMap, HashMap as StdHashMap, HashSet};
+use std::fmt;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use aya::maps::{Array, HashMap, IterableMap as _, MapData, PerCpuArray, PerCpuHashMap, RingBuf};
+use parking_lot::Mutex;
+use shoal_datapath::abi::{
+    Config, Connections, Counter, Counters, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOW_LOG_BYTES,
+    FlowLogState, FlowRecord, SNAT_PORT_MIN, SnatEntry, SnatKey, TaskKey, maps,
+};
+use shoal_datapath::external::binding_ports;
+use shoal_datapath::{Reason, holds_port};
+use shoal_routing::meter::{Fill, Forwarded, Meter, Occupancy};
+use tracing::{debug, warn};
+
+use crate::bpf::sys;
+use crate::bpf_maps::bindings::{Census, Sweep};
+use crate::bpf_maps::flow_table::FlowTable;
+use crate::bpf_maps::forwarders::Forwarders;
+use crate::bpf_maps::inner_maps::ServiceReader;
+use crate::bpf_maps::maps::{by_reason, failed, io_failed, open, remove};
+use crate::error::Error;
+
+/// For how many seconds one call of [`Meter::log_flows`] keeps the log on.
+const LEASE: u32 = 5;
+
+/// The maps, open.
+pub(crate) struct MapMeter {
+    connections: PerCpuHashMap<MapData, TaskKey, Connections>,
+    pub(crate) services: Mutex<ServiceReader>,
+    reasons: PerCpuArray<MapData, Counters>,
+    config: Array<MapData, Config>,
+    endpoints: HashMap<MapData, EndpointKey, Endpoint>,
+    flows: FlowTable,
+    /// The answered flows, then the others.
+    snat: [HashMap<MapData, SnatKey, SnatEntry>; 2],
+    log: Mutex<FlowLog>,
+    forwarders: Forwarders,
+    /// As of the last sweep of the bindings: [`Forwarded::vanished`], and [`Census::busiest`].
+    swept: Mutex<(BTreeMap<TaskKey, u64>, u64)>,
+    sweeping: Mutex<()>,
+}
+
+struct FlowLog {
+    records: RingBuf<MapData>,
+    tasks: HashMap<MapData, TaskKey, u32>,
+    state: Array<MapData, FlowLogState>,
+    /// [`FlowLogState::lost`] when records were last taken.
+    lost: u32,
+}
+
+impl MapMeter {
+    /// Opens the maps that are pinned in `dir`.
+    pub(crate) fn open(dir: &Path) -> Result<Self, Error> {
+        macro_rules! map {
+            ($name:ident) => {
+                open(&dir.join(maps::$name), maps::$name)?
+            };
+        }
+        let (records, tasks, state) = (map!(FLOW_LOG), map!(LOGGED), map!(FLOW_LOG_STATE));
+        Ok(Self {
+            connections: map!(CONNECTIONS),
+            services: Mutex::new(ServiceReader::open(dir)?),
+            reasons: map!(COUNTERS),
+            config: map!(CONFIG),
+            endpoints: map!(ENDPOINTS),
+            flows: FlowTable::open(dir)?,
+            snat: [map!(SNAT), map!(SNAT_UNANSWERED)],
+            log: Mutex::new(FlowLog { records, tasks, state, lost: 0 }),
+            forwarders: Forwarders::open(dir)?,
+            swept: Mutex::default(),
+            sweeping: Mutex::default(),
+        })
+    }
+
+    /// Removes expired bindings, and keeps the counts of the others.
+    pub(crate) fn sweep_bindings(&self, mut sweep: Sweep) {
+        let Some(_alone) = self.sweeping.try_lock() else { return };
+        self.sweep_once(&mut sweep);
+        while sweep.is_busy() {
+            std::thread::sleep(std::time::Duration::from_secs(2));
+            self.sweep_once(&mut sweep);
+        }
+    }
+
+    fn sweep_once(&self, sweep: &mut Sweep) {
+        use shoal_datapath::abi::ConnectionEvent::{Accepted, ClientReset, Closed, TaskReset};
+        let unended = |task: TaskKey| {
+            let events = self.connections(task).unwrap_or_default().events;
+            let ended = [Closed, ClientReset, TaskReset].map(|it| events[it as usize]);
+            (task, events[Accepted as usize].saturating_sub(ended.iter().sum()))
+        };
+        let mut vanished: BTreeMap<_, _> = self.forwarders.all().into_keys().map(unended).collect();
+        match sweep.run(&self.forwarders, uptime_seconds()) {
+            Ok(Census { open, busiest }) => {
+                for (task, open) in open {
+                    vanished.entry(task).and_modify(|it| *it = it.saturating_sub(open));
+                }
+                *self.swept.lock() = (vanished, busiest);
+            }
+            Err(error) => warn!(%error, "cannot remove expired flows to external backends"),
+        }
+    }
+
+    fn walk(&self) -> Result<Occupancy, Error> {
+        let (now, mut holding) = (uptime_seconds(), HashSet::new());
+        let mut answered = 0;
+        for (at, map) in self.snat.iter().enumerate() {
+            sys::walk_hash::<SnatKey, SnatEntry>(map.map().fd().as_fd(), |keys, entries| {
+                // A flow that was answered leaves its first entry behind, out of date.
+                let is_current = |entry: &SnatEntry| at == 0 || entry.answered == 0;
+                let all = keys.iter().zip(entries).filter(|(_, entry)| is_current(entry));
+                holding
+                    .extend(all.filter(|(key, it)| holds_port(key, it, now)).map(|(key, _)| *key));
+            })
+            .map_err(io_failed(maps::SNAT))?;
+            if at == 0 {
+                answered = holding.len();
+            }
+        }
+        let mut by_destination = StdHashMap::<SnatKey, u64>::new();
+        for key in holding {
+            *by_destination.entry(SnatKey { port: 0, ..key }).or_default() += 1;
+        }
+        let config = self.config.get(&0, 0).map_err(failed(maps::CONFIG))?;
+        let egress = Fill {
+            used: by_destination.into_values().max().unwrap_or(0),
+            capacity: u64::from(u16::MAX - SNAT_PORT_MIN) + 1 + u64::from(config.spare_ports[1]),
+        };
+        let bound = Fill { used: self.swept.lock().1, capacity: binding_ports(&config)[1].into() };
+        let snat_max = self.snat[0].map().info().map_err(failed(maps::SNAT))?.max_entries();
+        let fill =
+            |used: usize, capacity: u32| Fill { used: used as u64, capacity: capacity.into() };
+        Ok(Occupancy {
+            flows: fill(self.flows.open_flows()?, self.flows.capacity()),
+            snat: fill(answered, snat_max),
+            endpoints: fill(
+                self.endpoints.keys().take(ENDPOINTS_MAX as usize).count(),
+                ENDPOINTS_MAX,
+            ),
+            snat_ports: if bound.used > egress.used { bound } else { egress },
+        })
+    }
+}
+
+impl Meter for MapMeter {
+    fn connections(&self, task: TaskKey) -> Option<Connections> {
+        let mut all = Connections::default();
+        for of_cpu in self.connections.get(&task, 0).ok()?.iter() {
+            let sums = all.events.iter_mut().chain(&mut all.handshakes);
+            sums.zip(of_cpu.events.iter().chain(&of_cpu.handshakes))
+                .for_each(|(sum, it)| *sum += it);
+            all.handshake_micros += of_cpu.handshake_micros;
+        }
+        Some(all)
+    }
+
+    fn forwarded(&self, task: TaskKey) -> Option<Forwarded> {
+        let bytes = self.forwarders.get(task)?.traffic.map(|it| it.bytes);
+        Some(Forwarded { bytes, vanished: self.swept.lock().0.get(&task).copied().unwrap_or(0) })
+    }
+
+    fn ingress(&self, ring: u16) -> Option<Counter> {
+        let (packets, bytes) = self.services.lock().read(ring).ok()?;
+        Some(Counter { packets, bytes })
+    }
+
+    fn reason(&self, reason: Reason) -> Option<Counter> {
+        Some(by_reason(&self.reasons).ok()?[reason.index() as usize])
+    }
+
+    fn occupancy(&self) -> Option<Occupancy> {
+        self.walk().inspect_err(|error| debug!(%error, "cannot iterate over the BPF maps")).ok()
+    }
+
+    fn log_flows(&self, tasks: &BTreeMap<TaskKey, u32>) -> Result<(), String> {
+        self.log.lock().follow(tasks).map_err(|error| error.to_string())
+    }
+
+    fn take_flows(&self) -> (Vec<FlowRecord>, u64) {
+        let mut log = self.log.lock();
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let boot = u64::try_from(wall).unwrap_or_default().saturating_sub(sys::uptime_ns());
+        let mut records = Vec::new();
+        // No more than the buffer holds: programs may write as fast as this reads.
+        for _ in 0..FLOW_LOG_BYTES as usize / size_of::<FlowRecord>() {
+            let Some(item) = log.records.next() else { break };
+            let record = FlowRecord::from_bytes(&item);
+            records.extend(record.map(|it| FlowRecord { time_ns: boot + it.time_ns, ..it }));
+        }
+        let lost = log.state.get(&0, 0).map_or(log.lost, |state| state.lost);
+        // A renewal of the lease may have put back a count that is a moment old.
+        let new = lost.wrapping_sub(std::mem::replace(&mut log.lost, lost)).cast_signed();
+        (records, new.try_into().unwrap_or(0))
+    }
+}
+
+impl FlowLog {
+    fn follow(&mut self, wanted: &BTreeMap<TaskKey, u32>) -> Result<(), Error> {
+        let held: BTreeMap<TaskKey, u32> = self.tasks.iter().filter_map(Result::ok).collect();
+        for task in held.keys().filter(|task| !wanted.contains_key(task)) {
+            remove(&mut self.tasks, task, maps::LOGGED)?;
+        }
+        for (task, events) in wanted.iter().filter(|(task, it)| held.get(task) != Some(it)) {
+            self.tasks.insert(task, events, 0).map_err(failed(maps::LOGGED))?;
+        }
+        let state = self.state.get(&0, 0).map_err(failed(maps::FLOW_LOG_STATE))?;
+        let until = if wanted.is_empty() { 0 } else { uptime_seconds() + LEASE };
+        self.state.set(0, FlowLogState { until, ..state }, 0).map_err(failed(maps::FLOW_LOG_STATE))
+    }
+}
+
+impl fmt::Debug for MapMeter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MapMeter")
+    }
+}
+
+/// The clock of the programs.
+fn uptime_seconds() -> u32 {
+    u32::try_from(sys::uptime_ns() / 1_000_000_000).unwrap_or(u32::MAX)
+}

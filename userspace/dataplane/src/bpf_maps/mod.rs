@@ -1,0 +1,16 @@
+//! The contents of the BPF maps, one file for each kind of table.
+
+pub(crate) mod address_links;
+pub(crate) mod addresses;
+pub(crate) mod bindings;
+pub(crate) mod endpoint_cache;
+pub(crate) mod flow_table;
+pub(crate) mod forwarders;
+pub(crate) mod inner_maps;
+pub(crate) mod maps;
+pub(crate) mod meter;
+pub(crate) mod nodes;
+pub(crate) mod own_ports;
+pub(crate) mod rings;
+pub(crate) mod screening;
+pub(crate) mod tables;

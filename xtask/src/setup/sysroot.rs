@@ -1,0 +1,68 @@
+//! Builds against Debian 12's C library, whatever the build host has.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+
+use super::apt::Apt;
+use super::{OLDEST_DEBIAN, apt, step};
+use crate::arch::Arch;
+use crate::shell::{cargo, free, root, run, target, which};
+
+const PACKAGES: [&str; 5] = ["libc6", "libc6-dev", "libgcc-12-dev", "libgcc-s1", "linux-libc-dev"];
+
+/// A cargo that compiles and links for `arch`, into `target/dist-build`.
+pub fn cargo_for(arch: Arch) -> Result<Command> {
+    let (triple, directory) = (arch.rust_target(), target().join("dist-build"));
+    if which(&arch.tool("gcc")).is_none() {
+        apt(&[&format!("gcc-{}", arch.gnu_triplet().replace('_', "-"))])?;
+    }
+    if arch != Arch::HOST && which("rustup").is_some() {
+        run(free("rustup").current_dir(root()).args(["--quiet", "target", "add", &triple]))?;
+    }
+    let sysroot = directory.join(format!("sysroot-{}", arch.debian()));
+    if !sysroot.exists() {
+        step(&format!("fetching the C library for {}", arch.debian()), || fetch(arch, &sysroot))?;
+    }
+    let (mut cargo, name) = (cargo(), triple.replace('-', "_"));
+    cargo.env("CARGO_TARGET_DIR", directory).env("CARGO_BUILD_TARGET", triple);
+    cargo.env(format!("CC_{name}"), sysroot.join("cc"));
+    cargo.env(format!("CARGO_TARGET_{}_LINKER", name.to_uppercase()), sysroot.join("cc"));
+    Ok(cargo)
+}
+
+fn fetch(arch: Arch, sysroot: &Path) -> Result<()> {
+    let begun = sysroot.with_extension("begun");
+    let _ = fs::remove_dir_all(&begun);
+    let root = Apt::for_arch(begun.clone(), OLDEST_DEBIAN, arch)?.unpack(&PACKAGES)?;
+    let (gcc, triplet) = (arch.tool("gcc"), arch.gnu_triplet());
+    // Absolute links would lead to the host's libraries.
+    for (directory, up) in [(&*format!("usr/lib/{triplet}"), "../../.."), ("lib64", "..")] {
+        for link in fs::read_dir(root.join(directory)).into_iter().flatten() {
+            let link = link?.path();
+            if let Ok(to) = fs::read_link(&link)
+                && let Ok(below_root) = to.strip_prefix("/")
+            {
+                fs::remove_file(&link)?;
+                symlink(Path::new(up).join(below_root), link)?;
+            }
+        }
+    }
+    // Debian's gcc searches its own directories before those of `--sysroot`.
+    let wrapper = format!(
+        r#"#!/bin/sh
+root=${{0%/*}}
+exec {gcc} --sysroot="$root" -B"$root/usr/lib/{triplet}" \
+    -L"$root/usr/lib/gcc/{triplet}/12" -L"$root/usr/lib/{triplet}" -L"$root/lib/{triplet}" \
+    -nostdinc -iwithprefix include \
+    -idirafter "$root/usr/include/{triplet}" -idirafter "$root/usr/include" "$@"
+"#
+    );
+    fs::write(root.join("cc"), wrapper)?;
+    fs::set_permissions(root.join("cc"), fs::Permissions::from_mode(0o755))?;
+    fs::rename(root, sysroot)?;
+    Ok(fs::remove_dir_all(begun)?)
+}
