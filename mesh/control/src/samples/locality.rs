@@ -31,8 +31,8 @@ struct Zone {
 /// The budget of each node that has tasks of the service in its zone.
 ///
 /// * `packets` - what entered for the service through a node per second, by its last two reports.
-///   Nodes report at different times, so a zone's lower rate is compared with everyone's higher
-///   one. Otherwise the first to report a load that rises everywhere would spill.
+///   Nodes report at different times, so a zone's lower rate is compared with the other zones'
+///   higher ones. Otherwise the first to report a load that rises everywhere would spill.
 pub(super) fn budgets(
     store: &Store,
     service: &Service,
@@ -44,11 +44,11 @@ pub(super) fn budgets(
     });
     let nodes: BTreeMap<&str, (Option<&str>, u32)> = nodes.collect();
     let mut zones = BTreeMap::<Option<&str>, Zone>::new();
-    let mut unsteady = 0.0;
+    let mut swings = BTreeMap::<Option<&str>, f64>::new();
     for (id, (zone, _)) in &nodes {
         let [last, before] = packets(id);
         zones.entry(*zone).or_default().demand += last.min(before);
-        unsteady += (last - before).abs();
+        *swings.entry(*zone).or_default() += (last - before).abs();
     }
     for task in store.tasks_of_service(&service.id) {
         let serves = task.state() == TaskState::Running
@@ -61,13 +61,12 @@ pub(super) fn budgets(
             zone.demand += IDLE_PACKETS;
         }
     }
-    let (capacity, demand) = zones.values().fold((0.0, unsteady), |(capacity, demand), zone| {
-        (capacity + zone.capacity, demand + zone.demand)
-    });
+    let capacity: f64 = zones.values().map(|zone| zone.capacity).sum();
+    let peak: f64 = zones.iter().map(|(name, zone)| zone.demand + swings[name]).sum();
     // Nodes without the label keep nothing.
     let shares = zones.into_iter().map(|(name, zone)| {
         let capacity = if name.is_some() { zone.capacity / capacity } else { 0.0 };
-        (name, Zone { capacity, demand: zone.demand / demand })
+        (name, Zone { capacity, demand: zone.demand / (peak - swings[&name]) })
     });
     let zones: BTreeMap<_, _> = shares.collect();
     let spilled = spilled(&zones.values().copied().collect::<Vec<_>>());

@@ -98,4 +98,8 @@ fn a_node_keeps_all_of_an_even_or_light_load_and_spills_a_skewed_one() {
         let round = |_| [report("n1", rates[0]), report("n2", rates[1])][0];
         assert_eq!([0, 1, 2].map(round), budgets, "{rates:?}");
     }
+    for burst in [1e5, 1e6, 1e4, 1e6] {
+        report("n2", 0.0);
+        assert!(report("n1", burst) <= 438, "a skewed load spills while it swings to {burst}");
+    }
 }

@@ -64,8 +64,13 @@ fn even_load_stays_on_its_node_and_skewed_load_spills_over() {
     }
     let way = shoal(&cluster, "trace --explain 10.88.0.100:4000 10.88.0.1:8080");
     assert!(way.contains("--prefer node") && way.contains("this node's local ring"), "{way}");
+    // At a fixed rate: on a busy host, one request after another is light traffic, which stays.
+    let lone = [(cluster.lab.addr("n1"), 8080).into()];
+    let skew = cluster.must(Crowd::start_at(&cluster.lab, &lone, 2_000));
     // A third of the capacity, and a fifth more.
     await_share(&cluster, "what a lone ingress node keeps", (33.0, 55.0), || local(&["n1"]));
+    all_get_an_answer(&cluster, &skew);
+    drop(skew);
     await_share(&cluster, "what stays under even load again", (95.0, 100.0), even);
 
     for (host, zone) in HOSTS.into_iter().zip(["a", "b", "b"]) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_api::ReportUsageResponse;
 use shoal_api::dispatcher_client::DispatcherClient;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -15,16 +15,15 @@ use super::Sampler;
 const PERIOD_MIN: Duration = Duration::from_secs(2);
 const PERIOD_MAX: Duration = Duration::from_secs(15);
 /// A node with many tasks samples less often, to spend about this fraction of a core on it.
+/// Elapsed time would slow the reports of a busy host, which scaling and locality wait for.
 const CPU_SHARE: u32 = 200;
 
 /// Reports for the life of one session. No failure ends that: figures are worth less than tasks.
 pub(crate) async fn report(sampler: Sampler, mut client: DispatcherClient<Channel>) -> Infallible {
     let mut wanted = PERIOD_MIN;
     loop {
-        let began = Instant::now();
-        let sample = sampler.sample().await;
-        let cost = began.elapsed();
-        if let Ok(Some(sample)) = sample {
+        let (sample, cost) = sampler.sample().await.unwrap_or_default();
+        if let Some(sample) = sample {
             match timeout(PERIOD_MAX, client.report_usage(sample)).await {
                 Ok(Ok(response)) => {
                     let ReportUsageResponse { period_ns, local_budgets } = response.into_inner();

@@ -62,6 +62,8 @@ struct State {
     occupancy: Option<(Instant, Occupancy)>,
     /// What the leader was last told of.
     reported: Option<Reported>,
+    /// The CPU time of the last reading of all counters.
+    read_cost: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -92,9 +94,9 @@ impl Sampler {
         ledger: PathBuf,
         node_name: &str,
     ) -> Self {
-        let (ingress, other_ingress, occupancy, reported) = Default::default();
-        let state =
-            State { ledger: Ledger::new(ledger), ingress, other_ingress, occupancy, reported };
+        let (ingress, other_ingress, occupancy, reported, read_cost) = Default::default();
+        let ledger = Ledger::new(ledger);
+        let state = State { ledger, ingress, other_ingress, occupancy, reported, read_cost };
         let flow_log = FlowLog::new(tasks.clone(), kernel.routes(), node_name);
         Self { tasks, kernel, state: Arc::new(Mutex::new(state)), flow_log }
     }
@@ -131,9 +133,10 @@ impl Sampler {
         self.flow_log.subscribe(filter)
     }
 
-    /// The rates since the last call; the first has none.
-    pub(super) async fn sample(&self) -> Result<Option<NodeSample>, KernelError> {
-        self.sampled(State::sample).await
+    /// The rates since the last call, of which the first has none, and the CPU time that it took to
+    /// read the counters. The walk of the maps has a budget of its own.
+    pub(super) async fn sample(&self) -> Result<(Option<NodeSample>, Duration), KernelError> {
+        self.sampled(|state, tasks, now| (state.sample(tasks, now), state.read_cost)).await
     }
 
     async fn sampled<T: Send + 'static>(
@@ -144,8 +147,10 @@ impl Sampler {
         let work = move || {
             let mut state = state.lock();
             let now = Instant::now();
-            tasks.read();
-            tasks.meter.iter().for_each(|meter| state.read_ingress(&**meter, &owners, now));
+            state.read_cost = host::cpu_time_of(|| {
+                tasks.read();
+                tasks.meter.iter().for_each(|meter| state.read_ingress(&**meter, &owners, now));
+            });
             then(&mut state, &tasks, now)
         };
         spawn_blocking(work).await.map_err(|_| KernelError::Stopped)
