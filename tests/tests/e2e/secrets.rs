@@ -52,7 +52,7 @@ fn a_client_without_a_certificate_gets_nothing_but_the_bootstrap_call() {
         let frame = cluster.lab.dir().join("frame");
         std::fs::write(&frame, [0; 5])?;
         let mut curl = Command::new("curl");
-        curl.args(["-sk", "--http2", "-m", "5", "-D", "-", "-o", "/dev/null"]);
+        curl.args(["-sSk", "--http2", "-m", "5", "-D", "-", "-o", "/dev/null"]);
         curl.args(["-H", "content-type: application/grpc", "-H", "te: trailers"]);
         curl.arg("--data-binary").arg(format!("@{}", frame.display()));
         curl.arg(format!("https://{addr}/shoal.v1.{method}"));

@@ -5,8 +5,8 @@
 //! the path and the connection's certificate; [`caller`] knows who may call what. A node's calls
 //! also count against its [`Quota`].
 //!
-//! A short message has mostly come by then. It is taken in and dropped first: some clients, as
-//! curl, take an answer before the end of their request for a fault.
+//! A short request is still read to its end and discarded, if need be after the refusal was sent.
+//! Dropping it would reset the stream, upon which some clients, such as curl, discard the response.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -28,8 +28,12 @@ use tower::layer::layer_fn;
 use super::quota::{Call, OpenCalls, Quota};
 use super::{Shared, caller};
 
-/// How long the rest of a refused request may take to come, and how many bytes it may have.
-const REST: (Duration, usize) = (Duration::from_millis(50), 16 << 10);
+/// For how long a refusal waits for the rest of its request: curl is slow to notice an early one.
+const REFUSAL_DELAY: Duration = Duration::from_millis(50);
+/// For how long the stream stays open for that rest.
+const LINGER: Duration = Duration::from_secs(2);
+/// A longer rest is cut off.
+const LINGER_BYTES: usize = 16 << 10;
 
 /// Puts the judge in front of all services.
 pub fn before(routes: Routes, shared: &Arc<Shared>) -> Routes {
@@ -107,16 +111,39 @@ where
     }))
 }
 
-async fn refuse(mut body: Body, refusal: Status) -> Response<Body> {
-    let rest = async {
-        let mut bytes = 0;
-        while bytes < REST.1
-            && let Some(Ok(frame)) = body.frame().await
-        {
-            bytes += frame.data_ref().map_or(0, Buf::remaining);
-        }
-    };
-    // A longer request is cut off.
-    let _ = timeout(REST.0, rest).await;
+async fn refuse(body: Body, refusal: Status) -> Response<Body> {
+    let lingering = tokio::spawn(timeout(LINGER, discard(body)));
+    let _ = timeout(REFUSAL_DELAY, lingering).await;
     refusal.into_http()
+}
+
+async fn discard(mut body: Body) {
+    let mut bytes = 0;
+    while bytes < LINGER_BYTES
+        && let Some(Ok(frame)) = body.frame().await
+    {
+        bytes += frame.data_ref().map_or(0, Buf::remaining);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::StreamBody;
+    use hyper::body::Frame;
+    use tokio::sync::mpsc;
+    use tokio_stream::wrappers::ReceiverStream;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refused_request_stays_open_until_it_is_too_long_or_too_late() {
+        for (bytes, deadline) in [(LINGER_BYTES, LINGER / 2), (5, LINGER * 5)] {
+            let (client, frames) = mpsc::channel::<Result<_, Status>>(1);
+            let body = Body::new(StreamBody::new(ReceiverStream::new(frames)));
+            refuse(body, Status::unauthenticated("no certificate")).await;
+            let frame = Frame::data(Bytes::from(vec![0; bytes]));
+            assert!(client.send(Ok(frame)).await.is_ok(), "the refusal has reset the stream");
+            assert!(timeout(deadline, client.closed()).await.is_ok(), "{bytes} bytes hold it");
+        }
+    }
 }
