@@ -297,6 +297,8 @@ impl TaskLoop {
         mut health: Option<Monitor>,
         findings: Findings,
     ) -> End {
+        let findings =
+            Findings { opened: self.sinks.files.opened_ports(&self.task.id), ..findings };
         self.found(&findings);
         let netns = if adopted { self.controller.netns().await.ok() } else { None };
         let mut attaching = netns.is_some();
@@ -357,6 +359,9 @@ impl TaskLoop {
     /// Tells the rings and the managers. The task counts as running once it has been ready.
     fn found(&mut self, findings: &Findings) {
         self.sinks.conditions.observe(&self.task.id, findings.condition());
+        if let Err(error) = self.sinks.files.put_opened_ports(&self.task.id, &findings.opened) {
+            tracing::warn!(task.id = %self.task.id, %error, "cannot record the task's open ports");
+        }
         let (condition, err) = findings.status();
         if !findings.is_unchecked && condition != TaskCondition::NotReady {
             self.advance_with(

@@ -66,10 +66,10 @@ impl Monitors {
     ) {
         self.needs_netns = false;
         if let Some((address, peers)) = address(task).zip(peers) {
-            let closed = self.findings.borrow().closed;
-            match Listeners::open(&netns, address, &task.ports, closed) {
+            let known = self.findings.borrow().clone();
+            match Listeners::open(&netns, address, &task.ports, &known) {
                 Ok(mut listeners) => {
-                    if *self.findings.borrow() == Findings::default() {
+                    if known == Findings::default() {
                         listeners.recall_open();
                     }
                     let (task_id, peers, measured) =

@@ -1,9 +1,10 @@
 //! New connections avoid what is dead or cut off, with and without managers.
 
 use std::net::{SocketAddr, TcpStream};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shoal_tests::cluster::Cluster;
@@ -130,34 +131,57 @@ fn a_task_that_ends_or_stops_accepting_leaves_all_rings_without_quorum() {
 #[test]
 fn a_task_that_closes_its_port_is_avoided_and_not_restarted() {
     needs_root!();
-    check_closed_port("rl", false);
+    check_closed_port("rl", &[], |_, close| close());
 }
 
 #[test]
 fn a_port_that_closes_while_the_daemon_is_down_is_noticed_afterwards() {
     needs_root!();
-    check_closed_port("r7", true);
+    check_closed_port("r7", &["-p", "8081:81"], |cluster, close| {
+        cluster.wait("the open ports to be recorded", 10, || opened_ports_file(cluster));
+        cluster.must(cluster.lab.kill("n2"));
+        close();
+        cluster.must(cluster.lab.start("n2"));
+    });
 }
 
-fn check_closed_port(name: &str, without_daemon: bool) {
+#[test]
+fn a_closed_port_is_noticed_without_a_record_from_the_last_daemon() {
+    needs_root!();
+    check_closed_port("r8", &[], |cluster, close| {
+        let file = cluster.wait("the open ports to be recorded", 10, || opened_ports_file(cluster));
+        cluster.must(cluster.lab.kill("n2"));
+        std::fs::remove_file(file).unwrap();
+        close();
+        cluster.must(cluster.lab.start("n2"));
+    });
+}
+
+/// That of the task on `n2`.
+fn opened_ports_file(cluster: &Cluster) -> Result<PathBuf> {
+    let mut tasks = std::fs::read_dir(cluster.lab.state_dir("n2").join("tasks"))?;
+    let file = tasks.next().context("no task")??.path().join("opened-ports.json");
+    ensure!(file.exists(), "there is no {}", file.display());
+    Ok(file)
+}
+
+/// Each task listens on 80 and 81.
+///
+/// * `scenario` - gets a function that closes port 80 of the task on `n2`.
+fn check_closed_port(name: &str, options: &[&str], scenario: impl FnOnce(&Cluster, &dyn Fn())) {
     let cluster = Cluster::up_with(name, 1, 1);
     let (_, binary) = cluster.must(cluster.lab.image());
     let create = ["service", "create", "-q", "--name", "web", "--replicas", "2", "-p", "8080:80"];
-    let script = "\"$0\" responder --linger 0s; exec sleep 1000";
+    let script = "\"$0\" responder --linger 0s & exec \"$0\" responder --linger 0s --port 81";
     let task =
         ["--update-monitor", "0s", cluster.lab.image_of_tools(), "sh", "-c", script, &binary];
-    cluster.shoal(&[&create[..], &task].concat());
+    cluster.shoal(&[&create[..], options, &task].concat());
     await_served_by(&cluster, "n1", &["n1", "n2"]);
     let tasks = cluster.lab.tasks();
     let closing = cluster.must(tasks.iter().find(|task| task.host == "n2").context("none on n2"));
     let server = std::fs::read_to_string(format!("/proc/{0}/task/{0}/children", closing.pid));
-    if without_daemon {
-        cluster.must(cluster.lab.kill("n2"));
-    }
-    kill(Pid::from_raw(server.unwrap().trim().parse().unwrap()), Signal::SIGKILL).unwrap();
-    if without_daemon {
-        cluster.must(cluster.lab.start("n2"));
-    }
+    let server = Pid::from_raw(server.unwrap().trim().parse().unwrap());
+    scenario(&cluster, &|| kill(server, Signal::SIGKILL).unwrap());
     await_served_by(&cluster, "n1", &["n1"]);
     cluster.wait("`service ps` to say so", 10, || {
         let listed = cluster.lab.shoal("n1", &["service", "ps", "--no-trunc", "web"])?;

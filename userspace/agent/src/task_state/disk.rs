@@ -1,10 +1,11 @@
 //! Disk state of an agent: each task as assigned, its observed status, and the managers.
 //!
 //! A task's directory holds `task.pb` (the protobuf message, so that no field is lost, but without
-//! the login for its image's registry), `status.json` and what its executor puts there. Files are
-//! replaced by a rename. They are not flushed: after a power cut no task runs, and the managers
-//! still know what they assigned.
+//! the login for its image's registry), `status.json`, `opened-ports.json` and what its executor
+//! puts there. Files are replaced by a rename. They are not flushed: after a power cut no task
+//! runs, and the managers still know what they assigned.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -17,6 +18,7 @@ use shoal_images::remove_tree;
 
 const TASK: &str = "task.pb";
 const STATUS: &str = "status.json";
+const OPENED_PORTS: &str = "opened-ports.json";
 
 /// The directory with one directory per task.
 #[derive(Clone, Debug)]
@@ -116,6 +118,21 @@ impl TaskFiles {
         };
         let json = serde_json::to_vec_pretty(&file).expect("plain fields have a JSON form");
         replace(&self.dir.join(task_id).join(STATUS), &json)
+    }
+
+    /// The published ports on which a task was seen listening. An earlier release recorded none.
+    pub(crate) fn opened_ports(&self, task_id: &str) -> BTreeSet<u16> {
+        let json = fs::read(self.dir.join(task_id).join(OPENED_PORTS)).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    /// Records them, if they have changed.
+    pub(crate) fn put_opened_ports(&self, task_id: &str, ports: &BTreeSet<u16>) -> io::Result<()> {
+        if *ports == self.opened_ports(task_id) {
+            return Ok(());
+        }
+        let json = serde_json::to_vec(ports).expect("numbers have a JSON form");
+        replace(&self.dir.join(task_id).join(OPENED_PORTS), &json)
     }
 
     /// Removes all of a task.

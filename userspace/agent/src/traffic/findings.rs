@@ -1,5 +1,7 @@
 //! What a task's monitors have found, as the rings and the task's status express it.
 
+use std::collections::BTreeSet;
+
 use shoal_api::compat::NOT_ACCEPTING;
 use shoal_api::{ErrorReason, TaskCondition, TaskStatus};
 use shoal_routing::Condition;
@@ -15,6 +17,8 @@ pub(crate) struct Findings {
     pub(crate) unopened: Option<String>,
     /// It had opened none of them, but another one.
     pub(crate) has_wrong_port: bool,
+    /// The published ports that were ever seen open: only those can be closed.
+    pub(crate) opened: BTreeSet<u16>,
     /// A published port that it has closed.
     pub(crate) closed: Option<u16>,
     /// A port whose accept queue does not move. That alone ejects no task.

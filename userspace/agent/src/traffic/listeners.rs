@@ -2,7 +2,7 @@
 //!
 //! Each costs one hash lookup in the kernel, however many connections the task has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
@@ -10,6 +10,7 @@ use std::os::fd::OwnedFd;
 use shoal_api::{PortConfig, Protocol};
 use shoal_routing::outlier::Queue;
 
+use super::Findings;
 use crate::host::sock_diag::SockDiag;
 
 /// Published ports that are watched, and as many others.
@@ -26,22 +27,28 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// * `closed` - what an earlier daemon found.
+    /// * `known` - what an earlier daemon found.
     pub(super) fn open(
         netns: &OwnedFd,
         address: Ipv4Addr,
         ports: &[PortConfig],
-        closed: Option<u16>,
+        known: &Findings,
     ) -> io::Result<Self> {
         // Not those of a range: a server may open and close these for each call.
         let ports = ports.iter().filter(|it| it.protocol() == Protocol::Tcp && it.ports() == 1);
         let ports = ports.filter_map(|it| u16::try_from(it.target_port).ok()).take(PORTS_MAX);
-        let published = ports.map(|port| (port, closed == Some(port))).collect();
+        let was_open = |port| known.closed == Some(port) || known.opened.contains(&port);
+        let published = ports.map(|port| (port, was_open(port))).collect();
         Ok(Self { socket: SockDiag::open(netns)?, address, published, others: BTreeMap::new() })
     }
 
-    /// For a task that has listened on its published ports: if it has none of them open, it closed
-    /// them while no daemon ran.
+    /// The published ports that were ever open.
+    pub(super) fn opened(&self) -> BTreeSet<u16> {
+        self.published.iter().filter(|(_, was_open)| **was_open).map(|(port, _)| *port).collect()
+    }
+
+    /// For a task that has listened, with no record on which ports, as under an earlier release: if
+    /// it has none of them open, it has closed them.
     pub(super) fn recall_open(&mut self) {
         // The dump is slow, but also shows sockets that are bound to another address.
         if !self.published.is_empty()

@@ -56,8 +56,9 @@ impl OutlierMonitor {
                 _ => None,
             };
             let outlier = tracker.condition().map(|condition| (condition, figures.clone()));
+            let opened = self.listeners.as_ref().map(Listeners::opened).unwrap_or_default();
             findings.send_if_modified(|known| {
-                let new = Findings { closed, stalled, outlier, ..known.clone() };
+                let new = Findings { opened, closed, stalled, outlier, ..known.clone() };
                 std::mem::replace(known, new) != *known
             });
             sleep(until_multiple_of(INTERVALS[usize::from(tracker.is_alert())])).await;
