@@ -23,9 +23,10 @@ use crate::bpf_maps::flow_table;
 use crate::error::{Error, LoadError};
 use crate::options::Options;
 
-static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/shoal.o"));
+/// Compressed with zstd, as is [`TRACED`].
+static OBJECT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shoal.o"));
 /// The same programs, which tell what they do.
-static TRACED: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/traced.o"));
+static TRACED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/traced.o"));
 /// Another one for each object.
 const DIGEST: &str = env!("SHOAL_OBJECT_DIGEST");
 
@@ -69,7 +70,8 @@ pub(crate) fn load_traced(mut ebpf: Ebpf) -> io::Result<Ebpf> {
     Ok(ebpf)
 }
 
-fn open(pins: &Pins, options: &Options, object: &[u8]) -> Result<Ebpf, LoadError> {
+fn open(pins: &Pins, options: &Options, compressed: &[u8]) -> Result<Ebpf, LoadError> {
+    let object = zstd::decode_all(compressed).expect("the build script compressed it");
     let mut loader = EbpfLoader::new();
     for name in maps::ALL {
         loader.map_pin_path(name, pins.maps().join(name));
@@ -89,7 +91,7 @@ fn open(pins: &Pins, options: &Options, object: &[u8]) -> Result<Ebpf, LoadError
         loader.map_max_entries(name, lru_entries(entries, processors));
     }
     loader
-        .load(object)
+        .load(&object)
         .map_err(|error| LoadError::Feature { feature: "create the BPF maps", cause: error.into() })
 }
 
