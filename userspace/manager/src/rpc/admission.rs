@@ -18,6 +18,7 @@ use futures::{FutureExt as _, TryFutureExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::{Buf, Bytes};
 use hyper::{Request, Response};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
@@ -34,12 +35,19 @@ const REFUSAL_DELAY: Duration = Duration::from_millis(50);
 const LINGER: Duration = Duration::from_secs(2);
 /// A longer rest is cut off.
 const LINGER_BYTES: usize = 16 << 10;
+/// Streams that linger at a time, since they count against no quota. Further ones are reset.
+const LINGERING_MAX: usize = 1_024;
 
 /// Puts the judge in front of all services.
 pub fn before(routes: Routes, shared: &Arc<Shared>) -> Routes {
     let (shared, calls) = (shared.clone(), OpenCalls::default());
-    let judged =
-        layer_fn(move |inner| Judged { inner, shared: shared.clone(), calls: calls.clone() });
+    let lingering = Arc::new(Semaphore::new(LINGERING_MAX));
+    let judged = layer_fn(move |inner| Judged {
+        inner,
+        shared: shared.clone(),
+        calls: calls.clone(),
+        lingering: lingering.clone(),
+    });
     routes.into_axum_router().layer(judged).into()
 }
 
@@ -49,6 +57,7 @@ struct Judged<S> {
     inner: S,
     shared: Arc<Shared>,
     calls: OpenCalls,
+    lingering: Arc<Semaphore>,
 }
 
 impl<S> Judged<S> {
@@ -83,7 +92,11 @@ where
         let call = match self.admit(&request) {
             Ok(Some(call)) => call,
             Ok(None) => return self.inner.call(request).map_ok(|it| it.map(Body::new)).boxed(),
-            Err(refusal) => return refuse(request.into_body(), refusal).map(Ok).boxed(),
+            Err(refusal) => {
+                return refuse(request.into_body(), refusal, self.lingering.clone())
+                    .map(Ok)
+                    .boxed();
+            }
         };
         request.extensions_mut().insert(call.clone());
         let is_stream = call.quota().is_stream();
@@ -111,9 +124,13 @@ where
     }))
 }
 
-async fn refuse(body: Body, refusal: Status) -> Response<Body> {
-    let lingering = tokio::spawn(timeout(LINGER, discard(body)));
-    let _ = timeout(REFUSAL_DELAY, lingering).await;
+async fn refuse(body: Body, refusal: Status, lingering: Arc<Semaphore>) -> Response<Body> {
+    let mut rest = discard(body).boxed();
+    if timeout(REFUSAL_DELAY, &mut rest).await.is_err()
+        && let Ok(permit) = lingering.try_acquire_owned()
+    {
+        tokio::spawn(timeout(LINGER, rest).map(move |_| drop(permit)));
+    }
     refusal.into_http()
 }
 
@@ -135,12 +152,20 @@ mod tests {
 
     use super::*;
 
+    /// Refuses a request that has not ended, and returns its sender.
+    async fn refused(lingering: &Arc<Semaphore>) -> mpsc::Sender<Result<Frame<Bytes>, Status>> {
+        let (client, frames) = mpsc::channel(1);
+        let body = Body::new(StreamBody::new(ReceiverStream::new(frames)));
+        refuse(body, Status::unauthenticated("no certificate"), lingering.clone()).await;
+        client
+    }
+
     #[tokio::test]
     async fn a_refused_request_stays_open_until_it_is_too_long_or_too_late() {
+        let lingering = Arc::new(Semaphore::new(1));
         for (bytes, deadline) in [(LINGER_BYTES, LINGER / 2), (5, LINGER * 5)] {
-            let (client, frames) = mpsc::channel::<Result<_, Status>>(1);
-            let body = Body::new(StreamBody::new(ReceiverStream::new(frames)));
-            refuse(body, Status::unauthenticated("no certificate")).await;
+            let client = refused(&lingering).await;
+            assert!(refused(&lingering).await.is_closed(), "more linger than may");
             let frame = Frame::data(Bytes::from(vec![0; bytes]));
             assert!(client.send(Ok(frame)).await.is_ok(), "the refusal has reset the stream");
             assert!(timeout(deadline, client.closed()).await.is_ok(), "{bytes} bytes hold it");
