@@ -89,7 +89,8 @@ impl Performer<'_> {
                 // Releases before 0.3.0 lack the command.
                 let can_move = self.operator.ask("volume move --help").is_ok();
                 if can_move && cluster.process(Service::Db)?.host != host.name() {
-                    self.run(&format!("volume move data {host}"))?;
+                    // A host that the database has left keeps an outdated copy.
+                    self.run(&format!("volume move --replace data {host}"))?;
                 }
                 Ok(())
             }
