@@ -29,10 +29,11 @@ impl<'a> Database<'a> {
         )?;
         let (server, initdb) = (server.display(), initdb.display());
         let as_user = "/usr/bin/setpriv --reuid postgres --regid postgres --clear-groups";
+        // JIT would load LLVM, which the image lacks.
         let script = format!(
             "[ -s /data/PG_VERSION ] || {{ chown postgres:postgres /data; {as_user} {initdb} -D \
              /data --no-sync --auth trust --locale C; }}; exec {as_user} {server} -D /data -c \
-             listen_addresses='*' -c unix_socket_directories= -c max_wal_size=64MB"
+             listen_addresses='*' -c unix_socket_directories= -c max_wal_size=64MB -c jit=off"
         );
         let create = "service create -d --name db --mount src=data,dst=/data --publish 5432:5432 \
                       --stop-signal SIGINT --restart-delay 200ms";
