@@ -26,8 +26,7 @@ impl EngineHost {
             for name in volumes_of(&container) {
                 let users = all.entry(name.to_owned()).or_default();
                 users.ids.extend(container.id.clone());
-                users.is_mounted |=
-                    !has_ended(&container) && container.state != Some(State::CREATED);
+                users.is_mounted |= has_mounts(&container);
             }
         }
         Ok(all)
@@ -100,4 +99,25 @@ fn volumes_of(container: &ContainerSummary) -> impl Iterator<Item = &str> {
 
 fn has_ended(container: &ContainerSummary) -> bool {
     matches!(container.state, Some(State::EXITED | State::DEAD))
+}
+
+/// A container is `removing` only once it has stopped, as when the task history is pruned.
+fn has_mounts(container: &ContainerSummary) -> bool {
+    !has_ended(container) && !matches!(container.state, Some(State::CREATED | State::REMOVING))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_container_that_may_run_has_its_volumes_mounted() {
+        let mounts = |state| has_mounts(&ContainerSummary { state, ..ContainerSummary::default() });
+        for state in [State::CREATED, State::EXITED, State::DEAD, State::REMOVING] {
+            assert!(!mounts(Some(state)), "{state:?}");
+        }
+        for state in [Some(State::RUNNING), Some(State::PAUSED), Some(State::RESTARTING), None] {
+            assert!(mounts(state), "{state:?}");
+        }
+    }
 }
