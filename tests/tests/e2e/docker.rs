@@ -1,6 +1,7 @@
 //! Services of containers: the cluster is the same, whatever runs its tasks.
 
 mod name_server;
+mod removal;
 mod surroundings;
 
 use std::collections::BTreeSet;

@@ -307,10 +307,18 @@ impl Engine {
     /// Removes a container, whatever it does, with the volumes that have no name.
     pub(super) async fn remove(&self, id: &str) -> Result<(), EngineError> {
         let options = RemoveContainerOptions { v: true, force: true, link: false };
-        let removed = self.client().await?.remove_container(id, Some(options)).await;
-        match removed.map_err(|error| self.error(error)) {
-            Err(error) if error.is_missing() => Ok(()),
-            result => result,
+        let deadline = Instant::now() + Duration::from_secs(TIMEOUT_S);
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        loop {
+            let removed = self.client().await?.remove_container(id, Some(options.clone())).await;
+            match removed.map_err(|error| self.error(error)) {
+                Err(error) if error.is_missing() => return Ok(()),
+                // With `force`, the only conflict is another removal in progress, which may fail.
+                Err(error) if error.is_conflict() && Instant::now() < deadline => {
+                    sleep(backoff.next_delay()).await;
+                }
+                result => return result,
+            }
         }
     }
 

@@ -84,13 +84,15 @@ impl EngineHost {
         if even_if_idle {
             self.remove_ended_tasks(name).await?;
         }
-        self.delete(name).await
+        self.delete_once_released(name).await
     }
 
     async fn delete(&self, name: &str) -> Result<(), VolumeError> {
         let removed = self.0.client().await?.remove_volume(name, None::<RemoveVolumeOptions>).await;
         match removed.map_err(|error| self.0.error(error)) {
             Err(error) if error.is_conflict() => Err(VolumeError::InUse(name.to_owned())),
+            // An anonymous volume is removed together with its container.
+            Err(error) if error.is_missing() => Ok(()),
             removed => Ok(removed?),
         }
     }

@@ -4,12 +4,14 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bollard::models::{
     ContainerSummary, ContainerSummaryStateEnum as State, Volume, VolumeCreateRequest,
 };
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
 use shoal_images::volume::Labels;
+use tokio::time::{Instant, sleep};
 
 use super::EngineHost;
 use crate::executor::docker::engine::{EngineError, TASK, patiently};
@@ -17,6 +19,9 @@ use crate::executor::native::volumes::{Users, VolumeError, is_leftover};
 
 /// The label of a staging volume, and the start of its name.
 const STAGING: &str = "shoal.import";
+/// For the engine to release the volumes of a container that it no longer lists.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl EngineHost {
     /// By volume; an unused one has no entry.
@@ -44,6 +49,21 @@ impl EngineHost {
             self.0.remove(&container.id.unwrap_or_default()).await?;
         }
         Ok(())
+    }
+
+    /// Deletes a volume. Waits only if it is in use by no container that the engine lists.
+    pub(super) async fn delete_once_released(&self, name: &str) -> Result<(), VolumeError> {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            let deleted = self.delete(name).await;
+            if !matches!(deleted, Err(VolumeError::InUse(_)))
+                || Instant::now() >= deadline
+                || self.users().await?.contains_key(name)
+            {
+                return deleted;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Creates a local volume unless it exists, and returns the directory of its files.
@@ -97,13 +117,13 @@ fn volumes_of(container: &ContainerSummary) -> impl Iterator<Item = &str> {
     container.mounts.iter().flatten().filter_map(|mount| mount.name.as_deref())
 }
 
+/// A container is `removing` only once it has stopped, as when the task history is pruned.
 fn has_ended(container: &ContainerSummary) -> bool {
-    matches!(container.state, Some(State::EXITED | State::DEAD))
+    matches!(container.state, Some(State::EXITED | State::DEAD | State::REMOVING))
 }
 
-/// A container is `removing` only once it has stopped, as when the task history is pruned.
 fn has_mounts(container: &ContainerSummary) -> bool {
-    !has_ended(container) && !matches!(container.state, Some(State::CREATED | State::REMOVING))
+    !has_ended(container) && container.state != Some(State::CREATED)
 }
 
 #[cfg(test)]
