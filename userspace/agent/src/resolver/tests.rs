@@ -14,11 +14,14 @@ use super::*;
 
 /// A name server at a loopback address of its own.
 fn serve(resolver: Resolver) -> (SocketAddr, Serving) {
-    let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let address = udp.local_addr().unwrap();
-    let serving =
-        Serving::start(resolver.into(), udp, TcpListener::bind(address).unwrap()).unwrap();
-    (address, serving)
+    // A free UDP port may be in use for TCP, by any connection of another test.
+    let bind_both = |_| {
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = udp.local_addr().unwrap();
+        TcpListener::bind(address).ok().map(|tcp| (address, udp, tcp))
+    };
+    let (address, udp, tcp) = (0..100).find_map(bind_both).expect("a port free for UDP and TCP");
+    (address, Serving::start(resolver.into(), udp, tcp).unwrap())
 }
 
 async fn query(server: SocketAddr, name: &str, of: RecordType, protocol: Protocol) -> Message {
