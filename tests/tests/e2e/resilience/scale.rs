@@ -14,21 +14,21 @@ use shoal_tests::needs_root;
 
 use super::{state, tasks_stay};
 
-/// Nanoseconds for which a daemon's probing thread has run. That includes the peers' responses:
+/// The time for which a daemon's probing thread has run. That includes the peers' responses:
 /// over a veth, the kernel makes them in the sender's time.
-fn probing_ns(cluster: &Cluster, host: &str) -> u32 {
+fn probing_time(cluster: &Cluster, host: &str) -> Duration {
     let threads = fs::read_dir(format!("/proc/{}/task", cluster.lab.daemon_pid(host).unwrap()));
     let mut threads = threads.unwrap().map(|thread| thread.unwrap().path());
     let is_it = |name: String| name.trim() == "reachability";
     let thread = threads.find(|it| fs::read_to_string(it.join("comm")).is_ok_and(is_it)).unwrap();
     let times = fs::read_to_string(thread.join("schedstat")).unwrap();
-    times.split(' ').next().unwrap().parse().unwrap()
+    Duration::from_nanos(times.split(' ').next().unwrap().parse().unwrap())
 }
 
 fn probing_is_cheap(cluster: &Cluster, tasks: &[Task], host: &str) {
-    let (begun, before) = (Instant::now(), probing_ns(cluster, host));
+    let (begun, before) = (Instant::now(), probing_time(cluster, host));
     tasks_stay(cluster, tasks, Duration::from_secs(4));
-    let share = f64::from(probing_ns(cluster, host) - before) / begun.elapsed().as_secs_f64() / 1e7;
+    let share = (probing_time(cluster, host) - before).div_duration_f64(begun.elapsed()) * 100.0;
     println!("probing takes {share:.2} % of a core");
     // The promise is for optimized daemons, which `SHOAL_BINARY` can name.
     let is_optimized = !cluster.lab.binary().ends_with("debug/shoal");
