@@ -28,7 +28,9 @@ pub fn cargo_for(arch: Arch) -> Result<Command> {
         step(&format!("fetching the C library for {}", arch.debian()), || fetch(arch, &sysroot))?;
     }
     let (mut cargo, name) = (cargo(), triple.replace('-', "_"));
-    cargo.env("CARGO_TARGET_DIR", directory).env("CARGO_BUILD_TARGET", triple);
+    // The host's linker also links build scripts and macros: in a shared directory, each
+    // architecture would invalidate the other's whole build.
+    cargo.env("CARGO_TARGET_DIR", directory.join(arch.debian())).env("CARGO_BUILD_TARGET", triple);
     cargo.env(format!("CC_{name}"), sysroot.join("cc"));
     cargo.env(format!("CARGO_TARGET_{}_LINKER", name.to_uppercase()), sysroot.join("cc"));
     Ok(cargo)
