@@ -23,7 +23,8 @@ pub fn of(case: &Case) -> Option<Case> {
     // Where a ring's slots differ, the case is about the client's hash.
     let is_even = |ring: &Slots| ring.iter().all(|slot| *slot == ring[0]);
     let is_at_uplink = matches!(case.hook, Hook::IngressXdp | Hook::IngressTc);
-    let is_long = is_at_uplink && case.packet.len() > LONGEST;
+    let has_narrow_tunnel = case.world.nodes.values().any(|node| node.inner_mtu != 0);
+    let is_long = (is_at_uplink || has_narrow_tunnel) && case.packet.len() > LONGEST;
     // Whom a task knows by another port, it knows by yet another one with IPv6.
     let is_aside = |(key, flow): (&FlowKey, &Flow)| key.client_port != flow.client_port;
     let mut flows = case.world.flows.iter().chain(&case.expected.flows);

@@ -1,10 +1,12 @@
 //! Clusters on whatever address their hosts have: IPv6, NAT, a VPN, routed subnets, the loopback,
 //! and an address that changes.
 
+use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::libc::EMSGSIZE;
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::asker::{Asker, TIMEOUT};
 use shoal_tests::lab::underlay::Underlay;
@@ -15,19 +17,22 @@ use crate::sizes::{addresses, both_ways};
 
 const PORT: u16 = 8080;
 
+/// Sends one datagram from a new port, and gives the length of the response.
+fn echo(to: IpAddr, length: usize) -> io::Result<usize> {
+    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    socket.connect((to, PORT))?;
+    socket.send(&vec![b'?'; length])?;
+    socket.recv(&mut vec![0; 2 * length])
+}
+
 /// Sends a datagram of so many bytes until one as long comes back: a first one may teach the path's
 /// MTU.
 fn echoes(cluster: &Cluster, from: &str, to: IpAddr, length: usize) {
-    let ask = || -> Result<()> {
-        let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
-        socket.connect((to, PORT))?;
-        socket.send(&vec![b'?'; length])?;
-        ensure!(socket.recv(&mut vec![0; 2 * length])? == length, "it was cut");
+    cluster.wait(&format!("{length} bytes to come back from {to}"), 5, || {
+        ensure!(cluster.lab.inside(from, || echo(to, length))?? == length, "it was cut");
         Ok(())
-    };
-    let what = format!("{length} bytes to come back from {to}");
-    cluster.wait(&what, 5, || cluster.lab.inside(from, ask)?);
+    });
 }
 
 /// What a cluster does on a LAN.
@@ -88,6 +93,25 @@ fn works(letter: &str, underlay: Underlay) {
 fn a_cluster_works_on_hosts_without_ipv4() {
     needs_root!();
     works("u6", Underlay::Ipv6Only);
+}
+
+/// A new service's flows are searched for, so those of a local task cross the tunnel, too.
+#[test]
+fn a_datagram_that_is_too_big_for_an_ipv6_tunnel_is_never_lost_in_silence() {
+    needs_root!();
+    let cluster = Cluster::hosts_on("u4", 2, Underlay::Ipv6Only);
+    let lab = &cluster.lab;
+    cluster.must(lab.form_with(1, 1));
+    cluster.responders("web", &["--replicas", "2", "-p", "8080:80", "-p", "8080:80/udp"]);
+    assert_eq!(cluster.answering("n1", PORT, 60).len(), 2);
+    let to = lab.cluster_addr("n1");
+    for _ in 0..20 {
+        // The client forgets the path MTU.
+        cluster.must(lab.sh(CLIENT, "ip -6 route flush cache"));
+        let first = cluster.must(lab.inside(CLIENT, || echo(to, 1_400)));
+        assert_eq!(first.map_err(|error| error.raw_os_error()), Err(Some(EMSGSIZE)));
+        assert_eq!(cluster.must(lab.inside(CLIENT, || echo(to, 1_400))).unwrap(), 1_400);
+    }
 }
 
 #[test]

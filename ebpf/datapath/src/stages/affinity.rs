@@ -16,9 +16,10 @@ use crate::{
     conntrack::track::{kind_of, new_flow},
     handover::{Decision, conclude, leave_to, or_drop, weight},
     nat::headers::read,
+    skb::longest,
     stages::begin::finish,
     stages::daisy_chain::candidates_of,
-    stages::relay::{pass_on, report_miss},
+    stages::relay::{pass_on, reject_too_big, report_miss},
     wire::bytes::{MacWords, mac_words},
     wire::ip::Family,
 };
@@ -39,6 +40,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     if error.is_some() {
         return Err(Reason::FlowUnknown);
     }
+    let length = longest(packet, &ip);
     let flow = new_flow(&ip, kind_of(ip.protocol), request.segment(packet, &ip, tables));
     let mut key = request.key(&ip);
     let named = endpoint_on(request.vni, request.mac(), tables).map_or(0, Endpoint::backend);
@@ -66,6 +68,11 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     }
     let (number, rest) = found.ok_or(Reason::FlowUnknown)?;
     let backend = tables.backend(number).ok_or(Reason::FlowUnknown)?;
+    if let Some(rejected) =
+        reject_too_big::<F, _, _>(packet, (length, backend.node), request, tables)
+    {
+        return Ok(rejected);
+    }
     if backend.node != config.node {
         return pass_on(packet, (backend, rest, false), request, tables);
     }

@@ -9,8 +9,9 @@ use crate::{
     conntrack::track::{kind_of, new_flow},
     handover::{Decision, conclude, or_drop, weight},
     nat::headers::read,
+    skb::longest,
     stages::begin::finish,
-    stages::relay::{deliver_finally, pass_on},
+    stages::relay::{deliver_finally, pass_on, reject_too_big},
     wire::ip::Family,
 };
 
@@ -29,11 +30,17 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     if error.is_some() {
         return Err(Reason::FlowUnknown);
     }
+    let length = longest(packet, &ip);
     let flow = new_flow(&ip, kind_of(ip.protocol), request.segment(packet, &ip, tables));
     let named = endpoint_on(request.vni, request.mac(), tables).map_or(0, Endpoint::backend);
     let (candidates, open_only) = (candidates_of(request, named), request.open_only);
     let found = find_owner::<F, _>(tables, &mut request.key(&ip), &flow, candidates, open_only);
     let backend = tables.backend(found.first()).ok_or(Reason::FlowUnknown)?;
+    if let Some(rejected) =
+        reject_too_big::<F, _, _>(packet, (length, backend.node), request, tables)
+    {
+        return Ok(rejected);
+    }
     if backend.node == config.node {
         return deliver_finally(packet, (backend, open_only), request, tables);
     }

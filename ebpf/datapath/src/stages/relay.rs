@@ -1,12 +1,16 @@
 //! Sends a request on from a stage to another node, for a search or along a daisy chain.
 
 use crate::{
-    Reason, Skb, Tables,
-    abi::{Backend, Message, NamedBy, PREVIOUS_OWNERS, Request, Stage, VNI_DAISY_CHAIN},
+    Reason, Skb, Tables, Verdict,
+    abi::{
+        Backend, ENCRYPTED_MAX, Message, NamedBy, PREVIOUS_OWNERS, Request, SENDS_ENCRYPTED, Stage,
+        VNI_DAISY_CHAIN,
+    },
     conntrack::candidates::Candidates,
-    handover::{Decision, leave_to},
+    handover::{Decision, leave_to, reject},
     tunnel::encap::{by_device, divert},
     wire::bytes::{MacWords, mac_words},
+    wire::ip::Family,
     wire::packet::put_macs,
     wire::previous_owners::PreviousOwners,
 };
@@ -23,6 +27,29 @@ pub(crate) fn report_miss<T: Tables>(
     let flags = u8::from(is_provisional) * Message::INCOMPLETE;
     tables.leave_message(&Message { task: missed, flags, ..Message::default() });
     Ok(leave_to(Stage::Query))
+}
+
+/// Rejects a client's packet that is too big for the tunnel to a node, so that the client learns
+/// the MTU. Its hook has checked only the path to the ring's task, and none if that is local.
+///
+/// * `length` - see [`longest`](crate::skb::longest).
+#[inline(always)]
+pub(crate) fn reject_too_big<F: Family, P: Skb, T: Tables>(
+    packet: &P,
+    (length, node): (u32, u16),
+    request: &Request,
+    tables: &T,
+) -> Option<(Verdict, Reason)> {
+    let config = tables.config().filter(|it| it.node == request.ingress && it.node != node)?;
+    // WireGuard fragments, on IPv6 too.
+    let is_encrypted = config.encryption & SENDS_ENCRYPTED != 0;
+    let mtu = if is_encrypted { ENCRYPTED_MAX } else { tables.live_node(node)?.inner_mtu };
+    if mtu == 0 || length <= mtu || has_lost_headers(packet) {
+        return None;
+    }
+    // The error's source, which another node may have written.
+    let [_, frontend] = F::addresses(packet)?;
+    tables.serves(&F::wide(frontend)).then(|| reject(Reason::TcTooBig, mtu, tables))
 }
 
 /// Sends a request to a node, with the message that was left for it.
@@ -91,10 +118,7 @@ fn relay<P: Skb, T: Tables>(
     tables: &T,
 ) -> Decision {
     let (node, config) = tables.live_node(node).zip(tables.config()).ok_or(Reason::FlowUnknown)?;
-    // A GRO packet that a program has decapsulated must not be sent: see `decapsulate`. The client
-    // retransmits a single segment.
-    let has_lost_headers = packet.is_decapsulated() && !packet.is_untagged();
-    if has_lost_headers && packet.segment_size() != 0 || !put_macs(packet, macs) {
+    if has_lost_headers(packet) || !put_macs(packet, macs) {
         return Err(request.refused());
     }
     let vni =
@@ -104,4 +128,11 @@ fn relay<P: Skb, T: Tables>(
         None => by_device(packet, vni, node, config).ok_or_else(|| request.refused())?,
     };
     Ok((verdict, request.reason(Reason::TcSecond, Reason::MeshSecond, Reason::TaskForwarded)))
+}
+
+/// A GRO packet that a program has decapsulated must not be sent: see `decapsulate`. The client
+/// retransmits a single segment.
+#[inline(always)]
+fn has_lost_headers<P: Skb>(packet: &P) -> bool {
+    packet.is_decapsulated() && !packet.is_untagged() && packet.segment_size() != 0
 }

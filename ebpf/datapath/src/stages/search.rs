@@ -20,8 +20,9 @@ use crate::{
     lb::select::{Place, place_of},
     lb::unanswered::{index_of, may_query},
     nat::headers::read,
+    skb::longest,
     stages::begin::finish,
-    stages::relay::{deliver_finally, send_message},
+    stages::relay::{deliver_finally, reject_too_big, send_message},
     wire::ip::{Family, Ip, tcp_flags},
     wire::protocol::{Protocol, begins},
 };
@@ -41,6 +42,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     if error.is_some() {
         return Err(Reason::FlowUnknown);
     }
+    let length = longest(packet, &ip);
     let search = Search::of(&ip, begins(tcp_flags(packet, &ip)), request, tables)?;
     let received = &Message { flags: received.flags & !Message::OWN, ..*received };
     let next = match received.kind {
@@ -58,6 +60,12 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         MessageKind::Query => search.go_on(received, tables)?,
     };
     let backend = tables.backend_of(request.service, next.backend).ok_or(Reason::FlowUnknown)?;
+    // Before `may_query`, or the node would seem to ignore queries.
+    if let Some(rejected) =
+        reject_too_big::<F, _, _>(packet, (length, backend.node), request, tables)
+    {
+        return Ok(rejected);
+    }
     if next.kind == MessageKind::Found {
         let is_provisional = next.flags & Message::INCOMPLETE != 0;
         return deliver_finally(packet, (backend, is_provisional), request, tables);

@@ -7,6 +7,7 @@ mod at_ingress;
 mod at_task;
 mod overlay;
 mod pins;
+mod too_big;
 
 use std::net::Ipv4Addr;
 
@@ -29,7 +30,8 @@ const GAME: u16 = 7777;
 const MINUTES: u16 = 10;
 
 pub fn cases() -> Vec<Case> {
-    [at_task::cases(), at_ingress::cases(), pins::cases(), overlay::cases()].concat()
+    [at_task::cases(), at_ingress::cases(), pins::cases(), overlay::cases(), too_big::cases()]
+        .concat()
 }
 
 /// The kinds of packet.
