@@ -73,7 +73,10 @@ pub fn derived(others: &[Case]) -> Vec<Case> {
     });
     let is_taken = |case: &&Case| {
         let action = case.expected.verdict.action;
-        case.hook == Hook::MeshTc && matches!(action, Action::Peer | Action::Neighbour)
+        // An ICMP error leaves like a response, but WireGuard has another size limit.
+        case.hook == Hook::MeshTc
+            && matches!(action, Action::Peer | Action::Neighbour)
+            && !case.expected.reasons.contains_key(&Reason::TcTooBig)
     };
     let decrypted = others.iter().filter(is_taken).filter_map(|case| {
         let mut case = renamed(case, "decrypted");
