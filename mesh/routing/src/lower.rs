@@ -153,6 +153,9 @@ pub trait Lower: Send + 'static {
         Ok(())
     }
 
+    /// The host has begun to shut down. Its processes keep the ports that they close from now on.
+    fn host_shuts_down(&mut self) {}
+
     /// Removes the interfaces of a task, even if its namespace is gone, or a forwarder.
     ///
     /// * `kept` - the numbers of those that stay.

@@ -1,5 +1,6 @@
 //! Hosts with the addresses and routes that clouds and routed data centres give them.
 
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
@@ -142,8 +143,30 @@ fn a_drained_node_may_stay_healthy_and_a_shutdown_waits_as_long_as_it_is_told() 
     sh(&cluster, CLIENT, "curl -fsm 2 10.88.0.2:8099 && curl -fsm 2 10.88.0.2:8080");
 
     let signalled = Instant::now();
-    shut_down(&cluster, "n2");
+    shut_down(&cluster, "n2", 40);
     assert!(signalled.elapsed() >= Duration::from_secs(13), "{:?}", signalled.elapsed());
+}
+
+/// The delay exceeds the minute that a free port waits for its process, plus one 30 s check.
+#[test]
+fn a_host_process_keeps_its_port_through_a_slow_shutdown() {
+    needs_root!();
+    let cluster = under_a_service_manager("ks", 2);
+    let lab = &cluster.lab;
+    cluster.must(lab.form_with(1, 1));
+    cluster.shoal(&["update", "--health-port=8099", "--shutdown-delay=95s"]);
+    let listen = || cluster.must(lab.inside("n2", || TcpListener::bind("[::]:8080")));
+    let listener = listen().unwrap();
+    let flags = ["-p", "8080:80", "-p", "8081:80", "--constraint", "node.hostname==n1"];
+    cluster.responders("web", &flags);
+    let serves = || cluster.wait("n2 to serve", 30, || cluster.ask("n2", 8081, 1).remove(0));
+    serves();
+
+    drop(listener);
+    shut_down(&cluster, "n2", 125);
+    cluster.must(lab.kill_host("n2").and_then(|()| lab.boot("n2")));
+    serves();
+    listen().expect("the port is still the host's");
 }
 
 /// Only such daemons hear of a shutdown.
@@ -154,13 +177,13 @@ fn under_a_service_manager(letter: &str, nodes: usize) -> Cluster {
     cluster
 }
 
-fn shut_down(cluster: &Cluster, host: &str) {
+fn shut_down(cluster: &Cluster, host: &str, seconds: u64) {
     let daemon = cluster.lab.daemon_pid(host).unwrap();
     for signal in [Signal::SIGPWR, Signal::SIGTERM] {
         kill(Pid::from_raw(daemon), signal).unwrap();
     }
     works(cluster, &format!("! curl -fsm 2 {}:8099", cluster.lab.addr(host)));
-    cluster.wait("the daemon to end", 40, || {
+    cluster.wait("the daemon to end", seconds, || {
         ensure!(cluster.lab.daemon_pid(host).is_none(), "it runs");
         Ok(())
     });
@@ -190,7 +213,7 @@ fn a_clouds_balancer_loses_no_request_through_an_update_a_drain_and_a_reboot() {
     cluster.shoal(&["node", "update", "--availability", "drain", "n3"]);
     cluster.must(balancer.line_with("web/n3 is DOWN"));
     cluster.shoal(&["node", "update", "--availability", "active", "n3"]);
-    shut_down(&cluster, "n2");
+    shut_down(&cluster, "n2", 40);
     cluster.must(lab.kill_host("n2").and_then(|()| lab.boot("n2")));
     cluster.must(balancer.line_with("web/n2 is UP"));
     cluster.answering("n2", 80, 30);

@@ -122,6 +122,7 @@ enum Command {
     Attach(TaskLink, OwnedFd, Answer<()>),
     Forward(TaskLink, Server, Answer<()>),
     EndSessions(String, Answer<()>),
+    HostShutsDown,
     Detach(String, Vec<u8>, Answer<()>),
     Probed(bool, Answer<()>),
     LocalBudgets(BTreeMap<String, u32>),
@@ -311,6 +312,12 @@ impl Kernel {
     /// Ends a forwarder's UDP sessions.
     pub(crate) async fn end_sessions(&self, task_id: String) -> Result<(), KernelError> {
         self.ask(|done| Command::EndSessions(task_id, done)).await
+    }
+
+    /// See [`Lower::host_shuts_down`].
+    pub(crate) async fn host_shuts_down(&self) {
+        // Without an owner, no port changes hands.
+        let _ = self.commands.send(Command::HostShutsDown).await;
     }
 
     /// Takes a task's interfaces away, but for those with the numbers in `kept`.

@@ -192,7 +192,9 @@ impl Dataplane {
             tracing: None,
             trial: JoinSet::new(),
         };
-        if !dataplane.changing_over {
+        if dataplane.changing_over {
+            dataplane.ports.distrust_saved_listeners();
+        } else {
             dataplane.attach_all().await?;
             dataplane.trial.spawn(xdp_trial::judge(pins.clone(), Arc::clone(&dataplane.uplinks)));
         }

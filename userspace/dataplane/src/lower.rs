@@ -122,6 +122,10 @@ impl Lower for Dataplane {
         self.drop_sessions(task_id)
     }
 
+    fn host_shuts_down(&mut self) {
+        self.ports.shut_down(Instant::now());
+    }
+
     async fn detach(&mut self, task_id: &str, kept: &[u8]) -> Result<(), Error> {
         self.detach_task(task_id, kept).await
     }

@@ -82,7 +82,8 @@ impl HostShutdown {
         self.signal.0.send_replace(Phase::Draining);
         self.obstacles.shut_down();
         self.peers.shut_down();
-        sleep(self.kernel.health().shutdown_delay.unwrap_or(DRAIN_DELAY)).await;
+        let delay = self.kernel.health().shutdown_delay.unwrap_or(DRAIN_DELAY);
+        tokio::join!(self.kernel.host_shuts_down(), sleep(delay));
         self.signal.0.send_replace(Phase::Stopping);
         self.signal.0.closed().await;
         let _ = timeout(REPORT_TIMEOUT, self.reporter.flushed()).await;

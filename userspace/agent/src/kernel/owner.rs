@@ -186,6 +186,7 @@ impl<L: Lower> Owner<L> {
             Command::EndSessions(task_id, done) => {
                 let _ = done.send(self.lower.end_sessions(&task_id).map_err(lower_error));
             }
+            Command::HostShutsDown => self.lower.host_shuts_down(),
             Command::Detach(task_id, kept, done) => {
                 let result = self.lower.detach(&task_id, &kept).await;
                 let _ = done.send(result.map_err(lower_error));

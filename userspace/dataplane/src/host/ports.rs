@@ -56,6 +56,8 @@ pub(crate) struct Ports {
     /// Whether some are served without being reserved, because there are too many.
     too_many: bool,
     saved: SavedListeners,
+    /// When the host began to shut down.
+    shutdown_at: Option<Instant>,
 }
 
 impl Ports {
@@ -67,7 +69,18 @@ impl Ports {
             troubles: BTreeMap::new(),
             too_many: false,
             saved: SavedListeners::load(file, now),
+            shutdown_at: None,
         }
+    }
+
+    /// For an upgrade: the other release may have served these ports without updating the file.
+    pub(crate) fn distrust_saved_listeners(&mut self) {
+        self.saved.expire();
+    }
+
+    /// No port becomes free from `now` on: a process that the shutdown stops returns at the boot.
+    pub(crate) fn shut_down(&mut self, now: Instant) {
+        self.shutdown_at.get_or_insert(now);
     }
 
     /// Leaves a plan's frontends to the host at the addresses where it has their ports, and
@@ -84,6 +97,7 @@ impl Ports {
         serving: &BTreeMap<IpAddr, u32>,
         now: Instant,
     ) {
+        let now = self.shutdown_at.unwrap_or(now);
         let not_served = |key: &u32| {
             // The listener is the task itself.
             if plan.frontends.get(key).is_some_and(Frontend::is_host_network) {
@@ -347,16 +361,10 @@ mod tests {
 
     #[test]
     fn a_port_of_the_hosts_is_left_to_it_until_it_has_been_free_for_a_while() {
-        let serving = BTreeMap::from([(Ipv4Addr::LOCALHOST.into(), ANY_IPV4 | 1 << 10)]);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let key = u32::from(listener.local_addr().unwrap().port());
         let (mut ports, began) = (Ports::new(None, Instant::now()), Instant::now());
-        let mut is_left = |after| {
-            let frontend = Frontend { service: 5, ..Frontend::default() };
-            let mut plan = Plan { frontends: [(key, frontend)].into(), ..Plan::default() };
-            ports.admit(&mut plan, &Plan::default(), &serving, began + after);
-            plan.frontends[&key].flags & LEFT_TO_HOST != 0
-        };
+        let mut is_left = |after| is_left(&mut ports, key, began + after);
         assert!(is_left(Duration::ZERO));
         drop(listener);
         assert!(is_left(FREE_FOR / 2));
@@ -388,6 +396,35 @@ mod tests {
         assert_eq!(left(&mut node, None, Duration::ZERO), 0);
         assert_eq!(left(&mut node, Some(1 << 11), FREE_FOR / 2), 1 << 11);
         assert_eq!(left(&mut node, Some(1 << 11), FREE_FOR), 0);
+        assert!(!file.exists());
+    }
+
+    /// Whether a service's first plan leaves this TCP port to the host.
+    fn is_left(ports: &mut Ports, key: u32, now: Instant) -> bool {
+        let serving = BTreeMap::from([(Ipv4Addr::LOCALHOST.into(), ANY_IPV4 | 1 << 10)]);
+        let frontend = Frontend { service: 5, ..Frontend::default() };
+        let mut plan = Plan { frontends: [(key, frontend)].into(), ..Plan::default() };
+        ports.admit(&mut plan, &Plan::default(), &serving, now);
+        plan.frontends[&key].flags & LEFT_TO_HOST != 0
+    }
+
+    #[test]
+    fn a_saved_listener_outlasts_a_slow_shutdown_but_not_another_release() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, now) = (directory.path().join("listeners"), Instant::now());
+        let start = || Ports::new(Some(file.clone()), now);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let key = u32::from(listener.local_addr().unwrap().port());
+        let mut ports = start();
+        assert!(is_left(&mut ports, key, now));
+        ports.shut_down(now);
+        drop(listener);
+        assert!(is_left(&mut ports, key, now + FREE_FOR * 10));
+        assert!(is_left(&mut start(), key, now));
+
+        let mut upgraded = start();
+        upgraded.distrust_saved_listeners();
+        assert!(!is_left(&mut upgraded, key, now));
         assert!(!file.exists());
     }
 
