@@ -3,6 +3,7 @@
 mod name_server;
 mod removal;
 mod surroundings;
+mod volume_plugin;
 
 use std::collections::BTreeSet;
 

@@ -91,8 +91,18 @@ impl EngineHost {
         let removed = self.0.client().await?.remove_volume(name, None::<RemoveVolumeOptions>).await;
         match removed.map_err(|error| self.0.error(error)) {
             Err(error) if error.is_conflict() => Err(VolumeError::InUse(name.to_owned())),
-            // An anonymous volume is removed together with its container.
-            Err(error) if error.is_missing() => Ok(()),
+            // An anonymous volume is removed together with its container. The engine also responds
+            // with 404 if a plugin's lookup fails.
+            Err(error) if error.is_missing() => {
+                let listed = self.list(ListVolumesOptions::default()).await?;
+                listed.iter().find(|volume| volume.name == name).map_or(Ok(()), |volume| {
+                    Err(VolumeError::Failed(format!(
+                        "remove {name}: the Docker Engine lists the volume but cannot look it up; \
+                         check its plugin {}",
+                        volume.driver
+                    )))
+                })
+            }
             removed => Ok(removed?),
         }
     }
