@@ -93,7 +93,7 @@ fn the_package_starts_nothing_unasked_and_tasks_outlive_its_upgrade_and_removal(
 
     // Removed, while a task runs.
     let said = run("dpkg --remove shoal");
-    assert!(said.contains("shoal: /var/lib/shoal stays until a purge"), "{said}");
+    assert!(said.contains("shoal: only a purge deletes /var/lib/shoal"), "{said}");
     let said = run("dpkg --purge shoal");
     assert!(said.contains("shoal: tasks still run, so /var/lib/shoal stays."), "{said}");
     assert_eq!(task(&machine).unwrap(), tasks);
@@ -161,6 +161,29 @@ fn a_purge_keeps_volumes_and_leaves_nothing_of_a_member_in_the_network() {
     assert_eq!(network(), before);
     run(install);
     run(&format!("{job} 'grep kept /srv/file'"));
+}
+
+#[test]
+fn a_purge_follows_a_linked_state_directory_and_spares_mounts_and_a_running_daemon() {
+    shoal_tests::needs_root!();
+    let Some((machine, _)) = boot() else { return };
+    let run = |line: &str| machine.run(line).unwrap();
+    run(CLIENT);
+    run("mkdir -p '/srv/disk 2/backups/daily' /srv/own && ln -s '/srv/disk 2' /var/lib/shoal");
+    run("echo kept >/srv/own/file && mount --bind /srv/own /var/lib/shoal/backups/daily");
+    run("dpkg --install /root/*.deb && systemctl start shoal");
+    run("shoal init --advertise-addr 192.0.2.1");
+
+    run("printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d");
+    let said = run("dpkg --purge shoal");
+    assert!(said.contains("the daemon still runs, so /var/lib/shoal stays"), "{said}");
+    run("test -s /var/lib/shoal/raft/raft.redb && ip link show shoal-vx");
+
+    run("rm /usr/sbin/policy-rc.d && dpkg --install /root/*.deb");
+    let said = run("dpkg --purge shoal");
+    assert!(said.contains("/srv/disk 2/backups stays, because it contains a mount"), "{said}");
+    assert_eq!(run("ls -A /var/lib/shoal/"), "backups");
+    assert_eq!(run("cat /srv/own/file"), "kept");
 }
 
 /// The commands under the README's heading "Install", without their comments.
