@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::{list, output};
 use crate::arch::Arch;
+use crate::setup::glibc_version;
 use crate::shell::cargo;
 
 const INTRODUCTION: &str = "\
@@ -28,6 +29,7 @@ pub(super) fn collect(arch: Arch) -> Result<String> {
     let mut crates = linked("userspace/node/Cargo.toml", &arch.rust_target())?;
     crates.extend(linked("ebpf/programs/Cargo.toml", "bpfel-unknown-none")?);
     let (mut page, mut texts) = (INTRODUCTION.to_owned(), BTreeMap::<_, BTreeSet<&str>>::new());
+    writeln!(page, "glibc {}: LGPL-2.1-or-later", glibc_version(arch)?)?;
     for (name, package) in &crates {
         let field =
             |key: &str| package[key].as_str().with_context(|| format!("{name} has no {key}"));

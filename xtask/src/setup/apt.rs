@@ -6,7 +6,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use super::apt_source;
 use crate::arch::Arch;
@@ -63,6 +63,15 @@ impl Apt {
         let words = output.lines().skip(1).filter_map(|line| line.trim().strip_prefix("Depends: "));
         let wanted = |word: &&str| beginnings.iter().any(|beginning| word.starts_with(beginning));
         Ok(words.filter(wanted).map(str::to_owned).collect())
+    }
+
+    /// The version of a package that apt fetches.
+    pub fn version(&self, package: &str) -> Result<String> {
+        let mut show = self.command("apt-cache");
+        let output = show.args(["show", "--no-all-versions", package]).output()?.stdout;
+        let output = String::from_utf8(output)?;
+        let version = output.lines().find_map(|line| line.strip_prefix("Version: "));
+        version.map(str::to_owned).with_context(|| format!("apt has no package {package}"))
     }
 
     /// Fetches packages and what the system at `root` lacks for them; gives their directory.

@@ -22,7 +22,7 @@ use shoal_tests::{debian, qemu};
 
 pub use self::conda::{docker_clients, traefik};
 pub use self::swarm::for_swarm;
-pub use self::sysroot::cargo_for;
+pub use self::sysroot::{cargo_for, glibc_version};
 use crate::arch::Arch;
 use crate::shell::{free, is_root, run, which};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
@@ -13,6 +13,8 @@ use crate::arch::Arch;
 use crate::shell::{cargo, free, root, run, target, which};
 
 const PACKAGES: [&str; 5] = ["libc6", "libc6-dev", "libgcc-12-dev", "libgcc-s1", "linux-libc-dev"];
+/// A file of the sysroot.
+const GLIBC_VERSION: &str = "glibc-version";
 
 /// A cargo that compiles and links for `arch`, into `target/dist-build`.
 pub fn cargo_for(arch: Arch) -> Result<Command> {
@@ -23,8 +25,8 @@ pub fn cargo_for(arch: Arch) -> Result<Command> {
     if arch != Arch::HOST && which("rustup").is_some() {
         run(free("rustup").current_dir(root()).args(["--quiet", "target", "add", &triple]))?;
     }
-    let sysroot = directory.join(format!("sysroot-{}", arch.debian()));
-    if !sysroot.exists() {
+    let sysroot = sysroot(arch);
+    if !sysroot.join(GLIBC_VERSION).exists() {
         step(&format!("fetching the C library for {}", arch.debian()), || fetch(arch, &sysroot))?;
     }
     let (mut cargo, name) = (cargo(), triple.replace('-', "_"));
@@ -36,10 +38,21 @@ pub fn cargo_for(arch: Arch) -> Result<Command> {
     Ok(cargo)
 }
 
+/// The version of Debian's glibc package that [`cargo_for`] links.
+pub fn glibc_version(arch: Arch) -> Result<String> {
+    Ok(fs::read_to_string(sysroot(arch).join(GLIBC_VERSION))?)
+}
+
+fn sysroot(arch: Arch) -> PathBuf {
+    target().join(format!("dist-build/sysroot-{}", arch.debian()))
+}
+
 fn fetch(arch: Arch, sysroot: &Path) -> Result<()> {
     let begun = sysroot.with_extension("begun");
-    let _ = fs::remove_dir_all(&begun);
-    let root = Apt::for_arch(begun.clone(), OLDEST_DEBIAN, arch)?.unpack(&PACKAGES)?;
+    let _ = (fs::remove_dir_all(&begun), fs::remove_dir_all(sysroot));
+    let apt = Apt::for_arch(begun.clone(), OLDEST_DEBIAN, arch)?;
+    let root = apt.unpack(&PACKAGES)?;
+    fs::write(root.join(GLIBC_VERSION), apt.version("libc6-dev")?)?;
     let (gcc, triplet) = (arch.tool("gcc"), arch.gnu_triplet());
     // Absolute links would lead to the host's libraries.
     for (directory, up) in [(&*format!("usr/lib/{triplet}"), "../../.."), ("lib64", "..")] {
