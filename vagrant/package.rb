@@ -16,9 +16,17 @@ module Shoal
     packages.max_by { |path| File.mtime(path) }
   end
 
+  class Unwritable < Vagrant::Errors::VagrantError
+    error_message "Cannot write the package to #{DIST}. Make that directory writable for this user."
+  end
+
   class Build < Vagrant.plugin("2", :provisioner)
     def provision
       return if Shoal.package
+
+      # Fail before the build, not after it: `cargo xtask` as root leaves `target` owned by root.
+      existing = [DIST, File.dirname(DIST), ROOT].find { |path| File.exist?(path) }
+      raise Unwritable unless File.writable?(existing)
 
       machine.ui.info("No #{ARCH} package in target/dist: building one, which may take half an hour")
       upload_source
