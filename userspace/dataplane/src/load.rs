@@ -192,9 +192,7 @@ impl Dataplane {
             tracing: None,
             trial: JoinSet::new(),
         };
-        if dataplane.changing_over {
-            dataplane.ports.distrust_saved_listeners();
-        } else {
+        if !dataplane.changing_over {
             dataplane.attach_all().await?;
             dataplane.trial.spawn(xdp_trial::judge(pins.clone(), Arc::clone(&dataplane.uplinks)));
         }

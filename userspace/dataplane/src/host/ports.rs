@@ -73,11 +73,6 @@ impl Ports {
         }
     }
 
-    /// For an upgrade: the other release may have served these ports without updating the file.
-    pub(crate) fn distrust_saved_listeners(&mut self) {
-        self.saved.expire();
-    }
-
     /// No port becomes free from `now` on: a process that the shutdown stops returns at the boot.
     pub(crate) fn shut_down(&mut self, now: Instant) {
         self.shutdown_at.get_or_insert(now);
@@ -409,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_saved_listener_outlasts_a_slow_shutdown_but_not_another_release() {
+    fn a_saved_listener_outlasts_a_slow_shutdown() {
         let directory = tempfile::tempdir().unwrap();
         let (file, now) = (directory.path().join("listeners"), Instant::now());
         let start = || Ports::new(Some(file.clone()), now);
@@ -421,11 +416,6 @@ mod tests {
         drop(listener);
         assert!(is_left(&mut ports, key, now + FREE_FOR * 10));
         assert!(is_left(&mut start(), key, now));
-
-        let mut upgraded = start();
-        upgraded.distrust_saved_listeners();
-        assert!(!is_left(&mut upgraded, key, now));
-        assert!(!file.exists());
     }
 
     #[test]

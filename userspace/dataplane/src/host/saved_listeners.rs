@@ -37,14 +37,9 @@ impl SavedListeners {
     /// The previous daemon's listeners, and when they count as last seen. They expire after `ttl`.
     pub(crate) fn restored(&mut self, now: Instant, ttl: Duration) -> (Vec<Listener>, Instant) {
         if now.duration_since(self.restored_at) >= ttl {
-            self.expire();
+            self.restored.clear();
         }
         (self.restored.iter().copied().collect(), self.restored_at)
-    }
-
-    /// Stops waiting for the previous daemon's listeners.
-    pub(crate) fn expire(&mut self) {
-        self.restored.clear();
     }
 
     /// Saves those of the known and the `found` listeners that keep a port. Restored ones stay
