@@ -164,13 +164,13 @@ fn a_purge_keeps_volumes_and_leaves_nothing_of_a_member_in_the_network() {
 }
 
 #[test]
-fn a_purge_follows_a_linked_state_directory_and_spares_mounts_and_a_running_daemon() {
+fn a_purge_spares_mounts_a_links_target_and_a_running_daemon() {
     shoal_tests::needs_root!();
     let Some((machine, _)) = boot() else { return };
     let run = |line: &str| machine.run(line).unwrap();
     run(CLIENT);
-    run("mkdir -p '/srv/disk 2/backups/daily' /srv/own && ln -s '/srv/disk 2' /var/lib/shoal");
-    run("echo kept >/srv/own/file && mount --bind /srv/own /var/lib/shoal/backups/daily");
+    run("mkdir -p '/var/lib/shoal/my backups/daily' /srv/own && echo kept >/srv/own/file");
+    run("mount --bind /srv/own '/var/lib/shoal/my backups/daily'");
     run("dpkg --install /root/*.deb && systemctl start shoal");
     run("shoal init --advertise-addr 192.0.2.1");
 
@@ -181,8 +181,13 @@ fn a_purge_follows_a_linked_state_directory_and_spares_mounts_and_a_running_daem
 
     run("rm /usr/sbin/policy-rc.d && dpkg --install /root/*.deb");
     let said = run("dpkg --purge shoal");
-    assert!(said.contains("/srv/disk 2/backups stays, because it contains a mount"), "{said}");
-    assert_eq!(run("ls -A /var/lib/shoal/"), "backups");
+    assert!(said.contains("shoal/my backups stays, because it contains a mount"), "{said}");
+    assert_eq!(run("ls -A /var/lib/shoal"), "my backups");
+    assert_eq!(run("cat /srv/own/file"), "kept");
+
+    run("umount /var/lib/shoal/*/daily && rm -r /var/lib/shoal && ln -s /srv/own /var/lib/shoal");
+    let said = run("dpkg --install /root/*.deb && dpkg --purge shoal");
+    assert!(said.contains("/var/lib/shoal is a link, so /srv/own stays"), "{said}");
     assert_eq!(run("cat /srv/own/file"), "kept");
 }
 
