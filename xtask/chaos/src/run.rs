@@ -11,7 +11,7 @@ use xtask::shell::{root, target};
 
 use crate::actions::{self, Times};
 use crate::clients::{Clients, Incident, Kind};
-use crate::cluster::{Cluster, Tasks};
+use crate::cluster::{Cluster, Entry, Tasks};
 use crate::oracles::leaks::Inventory;
 use crate::oracles::step::Record;
 use crate::oracles::{Violation, doctor, settled};
@@ -160,7 +160,13 @@ fn describe(
     };
     let task =
         task.map(|(id, (task, _))| format!(", task {id} on {}", task.host)).unwrap_or_default();
-    format!("after {:.1?} at {} ({}{task}): {detail}", *at - started, entry.address, entry.service)
+    // A second or more means that a segment was retransmitted.
+    let duration = match kind {
+        Kind::Failed { began, .. } => format!(", request of {:.1?}", *at - *began),
+        _ => String::new(),
+    };
+    let Entry { address, service, .. } = entry;
+    format!("after {:.1?} at {address} ({service}{task}{duration}): {detail}", *at - started)
 }
 
 /// In UTC, as in the daemons' logs.
