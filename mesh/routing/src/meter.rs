@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::time::Duration;
 
 pub use shoal_datapath::Reason;
 pub use shoal_datapath::abi::{
@@ -49,6 +50,10 @@ pub trait Meter: Debug + Send + Sync {
 
     /// The same for the traffic of a forwarder.
     fn forwarded(&self, task: TaskKey) -> Option<Forwarded>;
+
+    /// Whether a forwarder has a connection, even half-closed. This walks the bindings, unless a
+    /// walk for any forwarder began at most `max_age` ago, so it may block for a second.
+    fn has_connections(&self, forwarder: TaskKey, max_age: Duration) -> Option<bool>;
 
     /// What clients have sent to a ring through this node.
     fn ingress(&self, ring: u16) -> Option<Counter>;

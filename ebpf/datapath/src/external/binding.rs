@@ -63,10 +63,12 @@ impl Binding {
 
     #[inline(always)]
     fn on_request(&mut self, flags: u8, acknowledged: u32) {
-        let is_handshake = flags & (SYN | ACK | RST) == ACK
-            && acknowledged.wrapping_sub(self.sequence).wrapping_sub(1) < ACK_WINDOW;
+        let (is_ack, received) = (flags & (SYN | ACK | RST) == ACK, acknowledged.wrapping_sub(1));
+        let is_handshake = is_ack && received.wrapping_sub(self.sequence) < ACK_WINDOW;
         if self.phase == Self::ANSWERED && (is_handshake || is_udp(&self.flow)) {
             self.phase = Self::CONFIRMED;
+        } else if self.phase == Self::NEW && is_ack {
+            self.sequence = received;
         }
         if begins(flags) && self.server_end != OPEN && self.has_ended() {
             (self.client_end, self.server_end, self.phase) = (OPEN, OPEN, Self::NEW);
@@ -82,6 +84,13 @@ impl Binding {
         {
             (self.client_end, self.server_end) = (OPEN, OPEN);
             (self.sequence, self.phase) = (sequence, Self::ANSWERED);
+        } else if is_new && flags & (ACK | RST) == ACK {
+            // The server continues a connection that has lost its binding, as in a reboot, and got
+            // the same port again. The client's ACK confirms it, and may have come first: none
+            // follows the response to a keepalive.
+            let sent = sequence.wrapping_sub(1);
+            self.phase = if sent == self.sequence { Self::CONFIRMED } else { Self::ANSWERED };
+            self.sequence = sent;
         }
         self.server_end = end_after(self.server_end, flags);
     }

@@ -134,6 +134,50 @@ fn no_request_is_lost_when_a_backend_is_added_drained_or_removed() {
     await_listing(&cluster, "service ps old", "(external)", 2);
 }
 
+/// A reboot clears the counters, but a connection gets its SNAT port again, and continues.
+#[test]
+fn a_drain_keeps_idle_connections_after_their_forwarder_has_rebooted() {
+    needs_root!();
+    let (cluster, _servers) = cluster("xr");
+    let (lab, ips) = (&cluster.lab, cluster.lab.addrs("n2"));
+    create(&cluster, "--backend 10.88.0.3 --constraint node.hostname==n2");
+    await_served_by(&cluster, "n2", &["n3"]);
+    let (mut closed, mut continued) =
+        (KeptAlive::open(&cluster, ips), KeptAlive::open(&cluster, ips));
+    cluster.must(lab.kill_host("n2").and_then(|()| lab.boot("n2")));
+    await_served_by(&cluster, "n2", &["n3"]);
+    for kept in [&mut closed, &mut continued] {
+        kept.0.retain_mut(|(stream, _)| KeptAlive::ask(stream).is_ok());
+        assert!(kept.0.len() > 30, "only {} connections continue", kept.0.len());
+    }
+    let mut opened = KeptAlive::open(&cluster, ips);
+    opened.0.truncate(10);
+    drop(closed);
+
+    update(&cluster, "--backend-add 10.88.0.4 --backend-rm 10.88.0.3");
+    await_served_by(&cluster, "n2", &["n4"]);
+    // Longer than the silence after which a forwarder without connections ends.
+    let stay_idle = || {
+        let began = Instant::now();
+        cluster.wait("the time to be over", 30, || {
+            ensure!(began.elapsed() > Duration::from_secs(13), "it is not");
+            Ok(())
+        });
+    };
+    stay_idle();
+    opened.check(&cluster);
+    drop(opened);
+    stay_idle();
+    continued.check(&cluster);
+    drop(continued);
+    cluster.wait("the forwarder to end", 30, || {
+        let log = std::fs::read_to_string(lab.log("n2"))?;
+        let is_its_end = |line: &str| line.contains("task ended") && line.contains("old.10.88.0.3");
+        ensure!(log.lines().any(is_its_end), "it has not");
+        Ok(())
+    });
+}
+
 #[test]
 fn a_dead_backend_is_avoided_within_two_seconds_and_a_dead_node_within_one() {
     needs_root!();

@@ -21,8 +21,6 @@ use crate::traffic::{Findings, Monitors};
 const QUIET_TIME: Duration = Duration::from_secs(10);
 /// The longest that open connections delay the host's shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// By then, bindings were swept since the last new connection, so their count is exact.
-const SWEPT_AFTER: Duration = Duration::from_mins(1);
 /// Until the rings have changed, and once more for the sessions of a node that was late.
 const FAILOVER_DELAYS: [Duration; 2] = [Duration::from_millis(700), Duration::from_secs(6)];
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -92,12 +90,14 @@ impl TaskLoop {
     /// Waits until its flows have ended, or its grace period.
     async fn drain(&mut self) {
         let began = Instant::now();
+        let (measured, id) = (&self.sinks.measured, &self.task.id);
         let (mut seen, mut quiet_since, mut deadline) = (0, None, Duration::MAX);
+        let is_quiet = |since: Option<Instant>| since.is_none_or(|it| it.elapsed() >= QUIET_TIME);
         loop {
-            let (mut open, bytes) = self.sinks.measured.activity(&self.task.id);
-            if began.elapsed() >= SWEPT_AFTER {
-                open = self.sinks.measured.established(&self.task.id);
-            }
+            // Before the bytes, which show any connection that is younger than this result.
+            let was_idle =
+                is_quiet(quiet_since) && !measured.has_connections(id, QUIET_TIME / 2).await;
+            let bytes = measured.forwarded_bytes(id);
             if std::mem::replace(&mut seen, bytes) != bytes {
                 quiet_since = Some(Instant::now());
             }
@@ -108,11 +108,9 @@ impl TaskLoop {
                 _ if self.shutdown.has_begun() => desired.grace.min(SHUTDOWN_TIMEOUT),
                 _ => desired.grace,
             };
-            let is_idle =
-                open == 0 && quiet_since.is_none_or(|since| since.elapsed() >= QUIET_TIME);
             // A limit counts from when it is set.
             deadline = deadline.min(began.elapsed().saturating_add(limit));
-            if is_idle || began.elapsed() >= deadline {
+            if was_idle && is_quiet(quiet_since) || began.elapsed() >= deadline {
                 return;
             }
             sleep(POLL_INTERVAL).await;

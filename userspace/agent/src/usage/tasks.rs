@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_api::Task;
@@ -117,19 +117,22 @@ impl MeasuredTasks {
         source.map(|source| source.connections(self.meter.as_deref())).unwrap_or_default()
     }
 
-    /// A forwarder's connections that were not seen to end, and its bytes until now.
-    pub(crate) fn activity(&self, task_id: &str) -> (u64, u64) {
+    /// A forwarder's bytes in both directions until now.
+    pub(crate) fn forwarded_bytes(&self, task_id: &str) -> u64 {
         let totals = self.connections(task_id);
-        (
-            totals.unended().max(0).cast_unsigned(),
-            totals[Total::ReceivedBytes] + totals[Total::SentBytes],
-        )
+        totals[Total::ReceivedBytes] + totals[Total::SentBytes]
     }
 
-    /// Of those connections, the ones that have not timed out, as of the last sweep.
-    pub(crate) fn established(&self, task_id: &str) -> u64 {
+    /// Whether a forwarder had a connection at most `max_age` ago; true if unknown.
+    ///
+    /// The counters cannot tell: they have the end of a connection whose handshake they missed.
+    pub(crate) async fn has_connections(&self, task_id: &str, max_age: Duration) -> bool {
         let source = self.state.lock().running.get(task_id).and_then(|task| task.source.clone());
-        source.and_then(|it| it.read(self.meter.as_deref()).established).unwrap_or(0)
+        let Some((source, meter)) = source.zip(self.meter.clone()) else { return false };
+        let walk = move || {
+            source.keys.iter().any(|key| meter.has_connections(*key, max_age) != Some(false))
+        };
+        tokio::task::spawn_blocking(walk).await.unwrap_or(true)
     }
 
     /// Reads all tasks. Their loops can go on meanwhile.

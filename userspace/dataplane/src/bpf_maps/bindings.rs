@@ -1,7 +1,7 @@
 //! The bindings of flows to external backends. The programs reuse their ports by themselves; the
 //! daemon only frees the memory of those that have expired, and counts the rest.
 
-use std::collections::{BTreeMap, HashMap as StdHashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
@@ -65,6 +65,32 @@ impl Bindings {
     }
 }
 
+/// Whether it is of a TCP connection that neither end has closed.
+fn is_open(key: &SnatKey, binding: &Binding) -> bool {
+    key.protocol == u32::from(TCP) && binding.client_end | binding.server_end == OPEN
+}
+
+/// Whether it is of a TCP connection that can still carry data, as a half-closed one can.
+fn is_connected(key: &SnatKey, binding: &Binding, now: u32) -> bool {
+    let is_established = is_open(key, binding) && binding.phase == Binding::CONFIRMED;
+    is_established && !binding.has_expired(now)
+        || key.protocol == u32::from(TCP) && binding.holds_port(now)
+}
+
+/// The forwarders that have a connection, by the bindings that are pinned in `dir`.
+pub(crate) fn connected_forwarders(dir: &Path, now: u32) -> Result<BTreeSet<TaskKey>, Error> {
+    let mut connected = BTreeSet::new();
+    let Some(by_port) = LazyHash::<SnatKey, Binding>::open_inner(dir, maps::BINDINGS)? else {
+        return Ok(connected);
+    };
+    sys::walk_hash::<SnatKey, Binding>(by_port.map().fd().as_fd(), |keys, bindings| {
+        let connections = keys.iter().zip(bindings).filter(|(key, it)| is_connected(key, it, now));
+        connected.extend(connections.map(|(_, it)| TaskKey::of(&it.flow)));
+    })
+    .map_err(io_failed(maps::BINDINGS))?;
+    Ok(connected)
+}
+
 impl Sweep {
     /// Whether the next run should follow soon.
     pub(crate) fn is_busy(&self) -> bool {
@@ -93,9 +119,8 @@ impl Sweep {
                     over.push(*key);
                 } else if binding.holds_port(now) {
                     *by_server.entry(SnatKey { port: 0, ..*key }).or_default() += 1;
-                    let is_open = key.protocol == u32::from(TCP)
-                        && binding.client_end | binding.server_end == OPEN;
-                    *open.entry(TaskKey::of(&binding.flow)).or_default() += u64::from(is_open);
+                    *open.entry(TaskKey::of(&binding.flow)).or_default() +=
+                        u64::from(is_open(key, binding));
                 }
             }
         })
@@ -116,5 +141,38 @@ impl Sweep {
             }
         }
         Ok(Census { open, busiest: by_server.into_values().max().unwrap_or(0) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_datapath::abi::{CLOSED, FINISHED};
+    use shoal_datapath::wire::protocol::UDP;
+
+    use super::*;
+
+    fn counts(protocol: u8, binding: Binding, idle: u32) -> bool {
+        let protocol = u32::from(protocol);
+        let binding = Binding { flow: FlowKey { protocol, ..binding.flow }, ..binding };
+        is_connected(&SnatKey { protocol, ..SnatKey::default() }, &binding, idle)
+    }
+
+    #[test]
+    fn a_connection_counts_until_both_ends_have_closed_it_or_it_has_timed_out() {
+        let open = Binding { phase: Binding::CONFIRMED, ..Binding::default() };
+        assert!(counts(TCP, open, 23 * 3600));
+        assert!(!counts(TCP, open, 24 * 3600));
+        assert!(counts(TCP, Binding { client_end: FINISHED, ..open }, 3600));
+        assert!(counts(TCP, Binding { server_end: FINISHED, ..open }, 59));
+        assert!(!counts(TCP, Binding { server_end: FINISHED, ..open }, 60));
+        assert!(!counts(TCP, Binding { client_end: FINISHED, server_end: FINISHED, ..open }, 0));
+        assert!(!counts(TCP, Binding { client_end: CLOSED, ..open }, 0));
+        assert!(!counts(TCP, Binding { phase: Binding::ANSWERED, ..open }, 0));
+        assert!(!counts(UDP, open, 0));
+    }
+
+    #[test]
+    fn a_node_without_bindings_has_no_connections() {
+        assert_eq!(connected_forwarders(Path::new("/nonexistent"), 0).unwrap(), BTreeSet::new());
     }
 }

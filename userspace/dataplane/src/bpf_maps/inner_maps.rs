@@ -212,7 +212,16 @@ impl<K: Pod, V: Pod> LazyHash<K, V> {
 
     /// Another handle to it, if it exists.
     pub(crate) fn reopen(&self) -> Option<HashMap<MapData, K, V>> {
-        open(&pin(&self.0.dir, self.0.name, 0), self.0.name).ok()
+        Self::open_inner(&self.0.dir, self.0.name).ok()?
+    }
+
+    /// A handle to the one that is pinned in `dir`, if it exists.
+    pub(crate) fn open_inner(
+        dir: &Path,
+        name: &'static str,
+    ) -> Result<Option<HashMap<MapData, K, V>>, Error> {
+        let path = pin(dir, name, 0);
+        path.exists().then(|| open(&path, name)).transpose()
     }
 }
 

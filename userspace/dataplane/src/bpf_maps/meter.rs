@@ -1,10 +1,10 @@
 //! The [`Meter`] of the pinned maps: connection counters, occupancy and the flow log.
 
-use std::collections::{BTreeMap, HashMap as StdHashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap, HashSet};
 use std::fmt;
 use std::os::fd::AsFd as _;
-use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use aya::maps::{Array, HashMap, IterableMap as _, MapData, PerCpuArray, PerCpuHashMap, RingBuf};
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use shoal_routing::meter::{Fill, Forwarded, Meter, Occupancy};
 use tracing::{debug, warn};
 
 use crate::bpf::sys;
-use crate::bpf_maps::bindings::{Census, Sweep};
+use crate::bpf_maps::bindings::{Census, Sweep, connected_forwarders};
 use crate::bpf_maps::flow_table::FlowTable;
 use crate::bpf_maps::forwarders::Forwarders;
 use crate::bpf_maps::inner_maps::ServiceReader;
@@ -43,6 +43,10 @@ pub(crate) struct MapMeter {
     /// As of the last sweep of the bindings: [`Forwarded::vanished`], and [`Census::busiest`].
     swept: Mutex<(BTreeMap<TaskKey, u64>, u64)>,
     sweeping: Mutex<()>,
+    /// Where the maps are pinned.
+    dir: PathBuf,
+    /// The last result of [`connected_forwarders`], and when that began.
+    connected: Mutex<Option<(Instant, BTreeSet<TaskKey>)>>,
 }
 
 struct FlowLog {
@@ -74,6 +78,8 @@ impl MapMeter {
             forwarders: Forwarders::open(dir)?,
             swept: Mutex::default(),
             sweeping: Mutex::default(),
+            dir: dir.to_owned(),
+            connected: Mutex::default(),
         })
     }
 
@@ -82,7 +88,7 @@ impl MapMeter {
         let Some(_alone) = self.sweeping.try_lock() else { return };
         self.sweep_once(&mut sweep);
         while sweep.is_busy() {
-            std::thread::sleep(std::time::Duration::from_secs(2));
+            std::thread::sleep(Duration::from_secs(2));
             self.sweep_once(&mut sweep);
         }
     }
@@ -162,6 +168,17 @@ impl Meter for MapMeter {
     fn forwarded(&self, task: TaskKey) -> Option<Forwarded> {
         let bytes = self.forwarders.get(task)?.traffic.map(|it| it.bytes);
         Some(Forwarded { bytes, vanished: self.swept.lock().0.get(&task).copied().unwrap_or(0) })
+    }
+
+    fn has_connections(&self, forwarder: TaskKey, max_age: Duration) -> Option<bool> {
+        let mut connected = self.connected.lock();
+        if connected.as_ref().is_none_or(|(began, _)| began.elapsed() > max_age) {
+            let began = Instant::now();
+            let found = connected_forwarders(&self.dir, uptime_seconds())
+                .inspect_err(|error| debug!(%error, "cannot read the flows to external backends"));
+            *connected = Some((began, found.ok()?));
+        }
+        Some(connected.as_ref()?.1.contains(&forwarder))
     }
 
     fn ingress(&self, ring: u16) -> Option<Counter> {

@@ -138,6 +138,11 @@ impl Setup {
         Binding { flow, source, uplink, mtu, routed: NOW, seen: NOW, phase, ..<_>::default() }
     }
 
+    /// The binding that a client's ACK opens.
+    fn resumed(self) -> Binding {
+        Binding { sequence: 0x0506_0707, ..self.binding(Binding::NEW) }
+    }
+
     /// A packet from the uplink. The flow is tracked, and has this binding.
     fn case(self, name: &'static str, packet: &Packet, binding: Option<Binding>) -> Case {
         Case::new(Hook::IngressTc, name, packet).when(|world| {

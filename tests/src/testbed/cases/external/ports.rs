@@ -14,7 +14,7 @@ pub(super) fn cases(tcp: Setup) -> Vec<Case> {
     };
     let open = |idle| other(tcp, Binding::CONFIRMED, idle);
     let case = |name, holder| tcp.case(name, &tcp.request(ACK), holder);
-    let gets = |case| tcp.sends(case, &tcp.sent(ACK), tcp.binding(Binding::NEW));
+    let gets = |case| tcp.sends(case, &tcp.sent(ACK), tcp.resumed());
     let refused = |case: Case| {
         let reset = |packet: Packet| packet.service(0).numbers(0x0506_0708, 0);
         let case = replies(

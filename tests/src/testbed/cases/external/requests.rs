@@ -91,13 +91,13 @@ fn routes(tcp: Setup) -> Vec<Case> {
     let other_port = other_port.when(|world| {
         world.external.forwarders.values_mut().for_each(|it| it.port = 81_u16.to_be());
     });
-    let new = tcp.binding(Binding::NEW);
+    let new = tcp.resumed();
     let mut other_port = tcp.sends(other_port, &tcp.sent(ACK).tcp_with(ACK, PORT, 81), new);
     other_port.expected.external.put(SnatKey { remote_port: 81_u16.to_be(), ..tcp.key() }, new);
     vec![
         rerouted("a connection follows a new route, and keeps its source", tcp, HERE),
         rerouted("a UDP session changes its source too", tcp.udp(), SECOND_HERE),
-        host.sends(on_host, &host.sent(ACK).between([0; 6], [0; 6]), host.binding(Binding::NEW))
+        host.sends(on_host, &host.sent(ACK).between([0; 6], [0; 6]), host.resumed())
             .is(Verdict::HOST, Reason::ExternalSent),
         other_port,
     ]

@@ -1,7 +1,7 @@
 //! From the server to the client.
 
 use shoal_datapath::abi::{CLOSED, FINISHED, VNI_RETURN};
-use shoal_datapath::wire::protocol::{ACK, FIN, SYN};
+use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN};
 
 use super::super::error_about;
 use super::*;
@@ -39,7 +39,28 @@ fn segments(tcp: Setup) -> Vec<Case> {
             open,
         ),
         step("a SYN-ACK is noted and clamped", tcp, SYN | ACK, tcp.binding(Binding::NEW), answered),
-        step("a repeated one undoes no handshake", tcp, SYN | ACK, confirmed, confirmed),
+        step(
+            "a connection that the server continues can be confirmed without one",
+            tcp,
+            ACK,
+            tcp.resumed(),
+            Binding { sequence: 0x0102_0303, ..answered },
+        ),
+        step(
+            "and is confirmed if the client knew the server's sequence number",
+            tcp,
+            ACK,
+            Binding { sequence: 0x0102_0303, ..tcp.resumed() },
+            Binding { sequence: 0x0102_0303, ..confirmed },
+        ),
+        step(
+            "one that it resets cannot",
+            tcp,
+            RST | ACK,
+            tcp.binding(Binding::NEW),
+            Binding { server_end: CLOSED, ..tcp.binding(Binding::NEW) },
+        ),
+        step("a repeated SYN-ACK undoes no handshake", tcp, SYN | ACK, confirmed, confirmed),
         step(
             "another one opens an ended flow",
             tcp,
