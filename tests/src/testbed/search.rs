@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use shoal_datapath::abi::{DEFERRED_MAX, FlowKey, RING_SIZE};
+use shoal_datapath::abi::{DEFERRED_MAX, FlowKey, PIN_WAYS, RING_SIZE};
 use shoal_datapath::hash;
 use shoal_datapath::lb::pins::{self, PinTables, pin_key};
 use shoal_datapath::lb::search_budget::{BudgetTables, session_budget};
@@ -51,6 +51,8 @@ pub struct Sought {
 pub struct Cache {
     /// Its pin's backend and age in seconds.
     pub pin: Option<(u32, u32)>,
+    /// The age of other flows' pins, if they fill its set.
+    pub others: Option<u32>,
     /// The task that has a note of it, and its age.
     pub note: Option<(Ipv4Addr, u32)>,
     /// The age of the node's last note, if that has been removed.
@@ -81,6 +83,10 @@ impl Sought {
             is_plain: true,
         };
         let (key, memory) = (pin_key(&ip, self.service), Memory::new(Searches::default(), NOW));
+        if let Some(age) = cache.others {
+            memory.now.set(NOW - age);
+            (1..=PIN_WAYS).for_each(|way| pins::pin(&memory, key ^ u64::from(way) << 60, 2));
+        }
         if let Some((backend, age)) = cache.pin {
             memory.now.set(NOW - age);
             pins::pin(&memory, key, backend);

@@ -21,6 +21,10 @@ const SESSION_NOTE: u32 = 180;
 /// Seconds for which the note of a closed connection holds.
 const CLOSED_NOTE: u32 = 8;
 
+/// Added to a backend's number: its [`pin`] evicts no entry that is in use. A flood of new flows
+/// can cause such pins.
+pub(crate) const WEAK: u32 = 1 << BACKEND_BITS;
+
 /// The memory of `PINS`.
 pub trait PinTables {
     /// An entry; 0 if it is free.
@@ -114,7 +118,7 @@ pub fn pinned<T: PinTables>(tables: &T, key: u64) -> u32 {
 /// Pins a flow to a backend; 0 removes its pin.
 #[inline(always)] // the body of a global function
 pub fn pin<T: PinTables + Clock>(tables: &T, key: u64, backend: u32) {
-    let now = tables.now();
+    let (now, is_weak, backend) = (tables.now(), backend & WEAK != 0, backend & !WEAK);
     let (mut victim, mut oldest) = (set_of(key), 0);
     for index in set_of(key)..set_of(key) + PIN_WAYS {
         let entry = Entry(tables.pin_entry(index));
@@ -127,7 +131,7 @@ pub fn pin<T: PinTables + Clock>(tables: &T, key: u64, backend: u32) {
             (victim, oldest) = (index, age);
         }
     }
-    if backend != 0 {
+    if backend != 0 && (!is_weak || oldest > SESSION_NOTE) {
         tables.set_pin_entry(victim, Entry::new(key, backend, now).0);
     }
 }
@@ -190,9 +194,8 @@ pub fn steer<T: PinTables + BudgetTables + LbTables>(
     }
     let slot = if is_udp { slot.with(Slot::SEARCH) } else { slot };
     let Some(backend) = tables.backend_of(service, entry.backend()) else { return slot };
-    // A connection can only wait for its task. A session is better off with another one.
+    // A connection can only wait for its task. A session uses another one meanwhile.
     if is_udp && backend.is_suspected() {
-        tables.set_pin_entry(index, 0);
         return slot;
     }
     let now = tables.now();

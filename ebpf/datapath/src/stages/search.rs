@@ -16,6 +16,7 @@ use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{Backend, Counter, Links, Message, MessageKind, NODES_MAX, Request, Slot, Stage},
     handover::{Decision, conclude, leave_to, or_drop, weight},
+    lb::pins::WEAK,
     lb::search_budget::{Account, Purpose},
     lb::select::{Place, place_of},
     lb::unanswered::{index_of, may_query},
@@ -50,7 +51,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         MessageKind::Found => {
             tables.count(Reason::SearchFound, add);
             search.note_response(received, tables);
-            search.found(received, tables)
+            search.found(received, 0, tables)
         }
         MessageKind::Absent => {
             search.note_response(received, tables);
@@ -88,6 +89,7 @@ struct Search {
     place: Place,
     slot: Slot,
     account: Account,
+    is_udp: bool,
 }
 
 impl Search {
@@ -108,7 +110,7 @@ impl Search {
             _ => Purpose::Client,
         };
         let account = Account { purpose, service, cost: selected.links.cost, key: place.key };
-        Ok(Self { place, slot, account })
+        Ok(Self { place, slot, account, is_udp: ip.protocol == Protocol::Udp })
     }
 
     #[inline(always)]
@@ -187,14 +189,15 @@ impl Search {
     fn end<T: Tables>(&self, last: &Message, tables: &T) -> Result<Message, Reason> {
         if self.account.purpose != Purpose::Connection && self.backend(last.task, tables).is_some()
         {
-            let found = self.found(&Message { kind: MessageKind::Found, ..*last }, tables);
+            let home = self.home(last, tables);
+            let found = self.found(&Message { kind: MessageKind::Found, ..*last }, home, tables);
             return Ok(Message { flags: last.flags & Message::INCOMPLETE, ..found });
         }
         let is_short = last.flags & Message::LAST != 0;
         let mut end = Message { backend: self.slot.backend(), kind: MessageKind::Found, ..*last };
         self.account.not_found(is_short, tables);
         if self.account.purpose != Purpose::Connection {
-            tables.pin(self.place.key, 0);
+            tables.pin(self.place.key, self.home(last, tables));
             if self.slot.has(Slot::FALLBACK) {
                 end.flags |= Message::INCOMPLETE;
             }
@@ -217,14 +220,25 @@ impl Search {
         Ok(end)
     }
 
+    /// A pin to the suspected backend that a session may have left. Without one, the ring could
+    /// select the stand-in again after the session's return, and it would not search for 8 s.
     #[inline(always)]
-    fn found<T: Tables>(&self, found: &Message, tables: &T) -> Message {
+    fn home<T: Tables>(&self, last: &Message, tables: &T) -> u32 {
+        if !self.is_udp || last.flags & Message::INCOMPLETE == 0 {
+            return 0;
+        }
+        self.hint(tables.pinned(self.place.key), true, tables) | WEAK
+    }
+
+    /// * `home` - the pin of a flow that is at the selected task.
+    #[inline(always)]
+    fn found<T: Tables>(&self, found: &Message, home: u32, tables: &T) -> Message {
         self.account.found(found.flags & Message::LAST != 0, tables);
         if self.backend(found.task, tables).is_none() {
             return Message { kind: MessageKind::Query, flags: Message::LAST, ..*found };
         }
         let is_selected = found.task == self.slot.backend();
-        tables.pin(self.place.key, if is_selected { 0 } else { found.task });
+        tables.pin(self.place.key, if is_selected { home } else { found.task });
         if !is_selected {
             tables.mark_pinned(self.place.ring, self.place.hash);
         }

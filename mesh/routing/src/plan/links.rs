@@ -19,8 +19,14 @@ impl State {
         self.nodes.values().all(|node| node.searches)
     }
 
-    /// Links the backends, unless a node's release cannot search.
+    /// Links the backends, unless a node's release cannot search. Marks the suspected ones in any
+    /// case, because sessions stay pinned to them.
     pub(super) fn plan_links(&self, plan: &mut Plan) {
+        let suspects: BTreeSet<u16> =
+            self.silent.iter().copied().filter(|node| *node != plan.node).collect();
+        for backend in plan.backends.values_mut().filter(|it| it.service != 0) {
+            backend.links.suspected = suspects.contains(&backend.node).into();
+        }
         if !self.searches() {
             return;
         }
@@ -31,7 +37,6 @@ impl State {
                 nodes.entry(backend.node).or_default().push(*number);
             }
         }
-        let suspects = self.silent.iter().copied().filter(|node| *node != plan.node).collect();
         for nodes in services.values() {
             for (number, links) in links(nodes, plan.node, &suspects) {
                 plan.backends.entry(number).and_modify(|backend| backend.links = links);

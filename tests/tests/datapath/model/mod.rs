@@ -32,14 +32,23 @@ impl Dice {
 ///
 /// * `searches` - false for a cluster with a node of an older release.
 fn run(seed: u64, searches: bool) -> Result<usize, String> {
+    run_events(seed, (searches, EVENTS), |_, cluster, dice| Event::draw(cluster, dice))
+}
+
+/// * `next` - gives the event with this index.
+fn run_events(
+    seed: u64,
+    (searches, count): (bool, usize),
+    next: impl Fn(usize, &Cluster, &mut Dice) -> Event,
+) -> Result<usize, String> {
     let mut dice = Dice(seed);
     let (mut cluster, mut traffic) = (Cluster::new(&mut dice, searches), Traffic::default());
     let (mut events, mut checked) = (Vec::new(), 0);
-    for _ in 0..=EVENTS {
+    for index in 0..=count {
         checked += traffic
             .round(&mut cluster, &mut dice)
             .map_err(|error| format!("seed {seed}: {error}, after {events:?}"))?;
-        let event = Event::draw(&cluster, &mut dice);
+        let event = next(index, &cluster, &mut dice);
         cluster.apply(event, &mut dice);
         events.push(event);
     }
@@ -66,6 +75,23 @@ fn no_sequence_of_events_moves_a_connection_a_session_or_a_sticky_client() {
 fn a_canary_that_is_cut_off_neither_takes_nor_loses_sticky_clients() {
     for seed in [1_795, 6_411, 6_714, 7_409, 8_555] {
         run(seed, true).unwrap();
+    }
+}
+
+/// The drain gives the ring slot to the task that has just stood in, and still has the session.
+#[test]
+fn a_session_that_has_returned_stays_with_its_task_when_that_drains() {
+    let next = |index, cluster: &Cluster, _: &mut Dice| {
+        let (task, node) = cluster.tasks.first_key_value().map(|(n, it)| (*n, it.node)).unwrap();
+        match index {
+            0 => Event::FalseAlarm(if node == 1 { 2 } else { 1 }, node),
+            1 => Event::Heal,
+            _ => Event::Replace(task, false),
+        }
+    };
+    // The last has session affinity.
+    for seed in (0..number("SHOAL_SEEDS", 100)).chain([419]) {
+        run_events(seed, (true, 3), next).unwrap();
     }
 }
 

@@ -41,6 +41,8 @@ fn one_node_of_an_older_release_leaves_all_to_the_daisy_chain() {
     let mut state = on_three_nodes();
     then(&mut state, vec![(false, node(4, "n4", "10.88.0.4"))]);
     assert_eq!(linked(&state.plan("n1"), |it| it), [Links::default(); 4]);
+    state.set_local_view(LocalView { nodes: [(2, Reach::Silent)].into(), ..<_>::default() });
+    assert_eq!(linked(&state.plan("n1"), |it| it.suspected), [0, 1, 0, 0]);
 }
 
 #[test]

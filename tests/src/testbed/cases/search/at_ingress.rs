@@ -10,6 +10,7 @@ const DATAGRAM: Client = Client(Kind::Datagram, HERE);
 
 const NONE: Cache = Cache {
     pin: None,
+    others: None,
     note: None,
     removed_note: None,
     debts: [None; 3],
@@ -274,7 +275,34 @@ fn new_flows() -> Vec<Case> {
     let missed = DATAGRAM.relayed("the selected task's provisional session comes first", missed);
     let missed = missed.when(hinted()).counts(Reason::SearchStarted);
     let missed = DATAGRAM.leaves(missed, macs(message(Query, PREVIOUS_BACKEND, 3)), THIRD);
+    let fails_over = |name, task, previous_owner| {
+        let last = Message { task, flags: SHORT, ..message(Absent, REMOTE_BACKEND, 1) };
+        let case = DATAGRAM.relayed(name, macs(last)).when(suspect_third);
+        let case = case.when(ring(REMOTE_BACKEND, previous_owner, 0));
+        DATAGRAM.leaves(case, for_task(REMOTE_MAC, true), THERE)
+    };
+    let home = Some((PREVIOUS_BACKEND, 0));
     vec![
+        DATAGRAM.caches(
+            fails_over("a session is pinned to the suspected previous owner", 0, PREVIOUS_BACKEND),
+            NONE,
+            Cache { pin: home, ..owing(2, 500) },
+        ),
+        DATAGRAM.caches(
+            fails_over("and keeps that pin while it is provisional", REMOTE_BACKEND, 0),
+            pinned,
+            Cache { pin: home, ..owing(2, 0) },
+        ),
+        DATAGRAM.caches(
+            fails_over("that pin evicts none that is in use", 0, PREVIOUS_BACKEND),
+            Cache { others: Some(180), ..NONE },
+            Cache { others: Some(180), ..owing(2, 500) },
+        ),
+        DATAGRAM.caches(
+            fails_over("only an older one", 0, PREVIOUS_BACKEND),
+            Cache { others: Some(184), ..NONE },
+            Cache { others: Some(184), pin: home, ..owing(2, 500) },
+        ),
         DATAGRAM.caches(missed, NONE, asked(3, NONE)),
         provisional("a provisional session that no other task has is confirmed", 0),
         provisional("but not by an incomplete search", Message::INCOMPLETE),

@@ -68,7 +68,7 @@ pub fn cases() -> Vec<Case> {
         datagram(udp("a pinned session goes past the ring"), THIRD, true, [fresh; 2]),
         datagram(udp("now and then it visits the ring's task"), THERE, true, [old, renewed])
             .becomes(&DATAGRAM.packet([REMOTE_MAC, renewal()])),
-        datagram(udp("it leaves a suspected node").when(suspect_third), THERE, true, [fresh, none]),
+        datagram(udp("it leaves a suspected node").when(suspect_third), THERE, true, [fresh; 2]),
         datagram(udp("its slot's other datagrams need no search"), THERE, false, [none; 2]),
         datagram(moved("those of a moved slot may"), THERE, true, [none; 2]),
         session.goes(
