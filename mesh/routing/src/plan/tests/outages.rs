@@ -78,7 +78,9 @@ fn a_service_whose_only_task_is_kept_refuses_new_connections_without_any_probe()
     then(&mut state, kept(3));
     let during = state.plan("n1");
     assert!(refuses(&during) && during.peers.is_empty(), "{:?}", during.peers);
-    assert_eq!((&during.rings, &during.backends), (&before.rings, &before.backends));
+    let mut suspected = before.backends.clone();
+    suspected.values_mut().for_each(|backend| backend.links.suspected = 1);
+    assert_eq!((&during.rings, &during.backends), (&before.rings, &suspected));
 
     let mut restarted = State::restore(&state.save(), &during, "n1").unwrap();
     assert_eq!(restarted.plan("n1").peers, during.peers);
