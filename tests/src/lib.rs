@@ -11,6 +11,7 @@ pub mod images;
 pub mod lab;
 pub mod machines;
 pub mod qemu;
+pub mod real_time;
 #[cfg(feature = "testbed")]
 pub mod testbed;
 

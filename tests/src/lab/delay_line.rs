@@ -1,7 +1,7 @@
 //! Holds frames back for a fixed time, as netem would, which not every kernel has.
 //!
 //! It is a TAP device on a bridge. What is sent to the device enters the bridge later, in order.
-#![allow(unsafe_code, reason = "TUNSETIFF and sched_setscheduler have no safe wrapper")]
+#![allow(unsafe_code, reason = "TUNSETIFF has no safe wrapper")]
 
 use std::ffi::CStr;
 use std::fs::File;
@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 
 use super::netns::Netns;
+use crate::real_time;
 
 /// Frames that may wait in the kernel until the thread reads them.
 const QUEUE: usize = 10_000;
@@ -38,13 +39,13 @@ impl DelayLine {
         ))?;
         let (hold, held) = mpsc::channel::<(Instant, Vec<u8>)>();
         let mut reader = tap.try_clone()?;
-        spawn_real_time(move || {
+        real_time::spawn(move || {
             let mut frame = vec![0; 1 << 16];
             while let Ok(length) = reader.read(&mut frame) {
                 let _ = hold.send((Instant::now() + delay, frame[..length].to_vec()));
             }
         });
-        spawn_real_time(move || {
+        real_time::spawn(move || {
             for (due, frame) in held {
                 std::thread::sleep(due.saturating_duration_since(Instant::now()));
                 let _ = tap.write(&frame);
@@ -63,16 +64,6 @@ impl Drop for DelayLine {
     fn drop(&mut self) {
         let _ = self.netns.try_sh(&format!("ip link del {}", self.interface));
     }
-}
-
-/// Daemons outrank ordinary threads, and on a busy machine would stretch the delay to seconds.
-fn spawn_real_time(work: impl FnOnce() + Send + 'static) {
-    std::thread::spawn(|| {
-        let lowest = libc::sched_param { sched_priority: 1 };
-        // SAFETY: the kernel reads one `sched_param`. If it refuses, the thread stays ordinary.
-        unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const lowest) };
-        work();
-    });
 }
 
 /// A new TAP device, and the name that the kernel chose.

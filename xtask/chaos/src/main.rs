@@ -12,6 +12,7 @@ mod plant;
 mod run;
 mod server;
 mod shrink;
+mod stalls;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

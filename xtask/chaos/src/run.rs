@@ -16,6 +16,7 @@ use crate::oracles::leaks::Inventory;
 use crate::oracles::step::Record;
 use crate::oracles::{Violation, doctor, settled};
 use crate::plan::{Host, Oracle, Plan, Service, Step};
+use crate::stalls::Stalls;
 
 /// Of each daemon's log, printed for a step that fails.
 const LOG_LINES: usize = 12;
@@ -70,12 +71,14 @@ impl Runner<'_> {
         for (number, step) in (1..).zip(steps) {
             eprintln!("{} step {number} of {}: {step}", time_of_day(), steps.len());
             let logged = Host::ALL.map(|host| (host, log(&cluster.lab, host).lines().count()));
+            let stalls = Stalls::watch()?;
             let (responses, violations) = Self::step(cluster, &mut state, &steps[..number]);
             outcome.steps = number;
             outcome.responses += responses;
             report(violations, &mut outcome);
             if !outcome.failures.is_empty() {
                 // A CI run keeps only its output.
+                eprintln!("  {}", stalls.longest());
                 for (host, before) in logged {
                     for line in log(&cluster.lab, host).lines().skip(before).take(LOG_LINES) {
                         eprintln!("  {host}: {line}");
