@@ -25,15 +25,19 @@ fn cluster(letter: &str, workers: usize) -> Cluster {
     cluster
 }
 
-/// Cuts a host off under 100 connections a second through another one.
+/// Cuts a host off under 250 connections a second through another one.
+///
+/// The measurement needs a lost SYN. Detection takes about 200 ms, and a quarter of the connections
+/// go to the victim: at 100 a second, all of them would miss it in one run of 300.
 fn traffic_leaves(cluster: &Cluster, victim: &str, through: &str) {
-    let asker = Asker::patient(&cluster.lab, &hosts(&[through]), PORT, Duration::from_millis(10));
+    let asker = Asker::patient(&cluster.lab, &hosts(&[through]), PORT, Duration::from_millis(4));
     cluster.must(cluster.lab.cut(victim));
     let cut = Instant::now();
     await_log(cluster, through, &format!("node {victim} does not respond on the data path"));
     let asks = cluster.must(asker.stop());
     let last = last_lost_syn(&asks, cut);
-    println!("the last SYN went to {victim} after {last:?}");
+    let lost = asks.chunks(1).filter_map(|ask| last_lost_syn(ask, cut)).count();
+    println!("{lost} SYNs went to {victim}, the last after {last:?}");
     assert!(last.is_some_and(|last| last < Duration::from_millis(500)), "{last:?}");
     let after: Vec<_> = asks.iter().filter(|ask| ask.sent >= cut).collect();
     assert!(after.len() > 100 && after.iter().all(|ask| ask.outcome.is_ok()), "{after:?}");
