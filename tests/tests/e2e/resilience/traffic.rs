@@ -40,7 +40,7 @@ fn traffic_leaves(cluster: &Cluster, victim: &str, through: &str) {
     println!("{lost} SYNs went to {victim}, the last after {last:?}");
     assert!(last.is_some_and(|last| last < Duration::from_millis(500)), "{last:?}");
     let after: Vec<_> = asks.iter().filter(|ask| ask.sent >= cut).collect();
-    assert!(after.len() > 100 && after.iter().all(|ask| ask.outcome.is_ok()), "{after:?}");
+    assert!(after.len() > 250 && after.iter().all(|ask| ask.outcome.is_ok()), "{after:?}");
 }
 
 #[test]
