@@ -140,6 +140,8 @@ fn the_page_shows_the_state_of_each_wireguard_peer() {
 fn the_page_opens_within_two_seconds_with_100_000_tasks() {
     needs_root!();
     let cluster = &Cluster::up("dl", 1);
+    // Chromium keeps a CPU busy for seconds after its start. A user's browser is already running.
+    let browser = &cluster.must(Browser::start(&cluster.lab));
     for service in 0..10 {
         let name = format!("--name=waits-{service}");
         let flags = [&name, "--replicas=10000", "--constraint=node.labels.absent==true"];
@@ -150,9 +152,8 @@ fn the_page_opens_within_two_seconds_with_100_000_tasks() {
         ensure!(metrics.contains("shoal_tasks{state=\"pending\"} 100000"), "they do not");
         Ok(())
     });
-    let ((_dashboard, url), browser) =
-        (serve(cluster), &cluster.must(Browser::start(&cluster.lab)));
-    // Chromium's own start ends with its first request.
+    let (_dashboard, url) = serve(cluster);
+    // Chromium starts its network stack and a renderer with the first request.
     cluster.must(browser.open(&url.replace('#', "icon.svg#")));
     let begun = Instant::now();
     cluster.must(browser.open(&url));
