@@ -235,7 +235,7 @@ fn programs_find_the_same_around_them_as_in_stock_docker() {
             cluster.shoal(&[create.as_slice(), &rest].concat());
         }
         let whole = |output: String| -> Result<String> {
-            ensure!(output.lines().any(|line| line.ends_with("end")), "{name} says {output}");
+            ensure!(output.lines().any(|line| line == "end"), "{name} says {output}");
             Ok(output)
         };
         let stock = cluster.wait("stock Docker's", 30, || {
