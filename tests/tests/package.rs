@@ -159,6 +159,7 @@ fn a_purge_keeps_volumes_and_leaves_nothing_of_a_member_in_the_network() {
     assert!(said.contains("volumes are kept in /var/lib/shoal/volumes"), "{said}");
     assert_eq!(run("ls -A /var/lib/shoal; test ! -e /sys/fs/bpf/shoal"), "volumes");
     assert_eq!(network(), before);
+    run("test ! -e /sys/fs/cgroup/shoal");
     run(install);
     run(&format!("{job} 'grep kept /srv/file'"));
 }
@@ -189,6 +190,11 @@ fn a_purge_spares_mounts_a_links_target_and_a_running_daemon() {
     let said = run("dpkg --install /root/*.deb && dpkg --purge shoal");
     assert!(said.contains("/var/lib/shoal is a link, so /srv/own stays"), "{said}");
     assert_eq!(run("cat /srv/own/file"), "kept");
+
+    run("rm /var/lib/shoal && mkdir /var/lib/shoal && mount --bind /srv/own /var/lib/shoal");
+    let said = run("dpkg --install /root/*.deb && dpkg --purge shoal");
+    assert_eq!(run("cat /srv/own/file"), "kept");
+    assert!(said.contains("/var/lib/shoal is a mount point, so its files stay"), "{said}");
 }
 
 /// The commands under the README's heading "Install", without their comments.
