@@ -21,6 +21,7 @@ const LSM_GET_SELF_ATTR: c_long = 459;
 // Bits of `include/uapi/linux/capability.h`.
 const DAC_READ_SEARCH: u64 = 1 << 2;
 const SYS_MODULE: u64 = 1 << 16;
+#[cfg(target_arch = "x86_64")]
 const SYS_RAWIO: u64 = 1 << 17;
 const SYS_PTRACE: u64 = 1 << 19;
 const SYS_PACCT: u64 = 1 << 20;
