@@ -371,6 +371,10 @@ reasons! {
     /// A forwarder dropped it: fragments, ICMP errors and datagrams without a checksum are not
     /// translated between IPv4 and IPv6.
     ExternalOtherFamily = 136, "external_other_family", Dropped;
+
+    /// TC at a task dropped it: a reset for a client that may have completed its handshake with
+    /// another task. The client's next segment is searched for.
+    TaskResetWithheld = 137, "task_reset_withheld", Dropped;
 }
 
 impl Reason {

@@ -23,8 +23,9 @@ pub const VIA_INGRESS: u8 = 0x40;
 pub const NODE_LOCAL: u8 = 0x20;
 /// Mark there, too: the task has sent its FIN first, so its socket ends in `TIME_WAIT`.
 pub const TIME_WAIT: u8 = 0x04;
-/// Mark there, too: the UDP session was opened after an incomplete search, so another task may have
-/// it. A search prefers that one.
+/// Mark there, too: another task may have the flow. A UDP session was opened after an incomplete
+/// search, and a search prefers the other task. With TCP, the client may have completed its
+/// handshake elsewhere, so this task must not reset it before a search.
 pub const PROVISIONAL: u8 = 0x08;
 /// The marks that an ingress node gives a flow. They have these bits in [`Uplink`](super::Uplink),
 /// in the [inner source MAC](super::PREVIOUS_OWNERS_MAC) and in [`Request`](super::Request), too.

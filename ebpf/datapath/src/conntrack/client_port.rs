@@ -33,7 +33,7 @@ impl ClientPort {
                     true => there.state().is_session(flow.task_end),
                     false => !there.state().has_ended() || there.state().awaits_last(),
                 };
-                let is_provisional = there.state().has(PROVISIONAL);
+                let is_provisional = is_udp(key) && there.state().has(PROVISIONAL);
                 let alive = if is_provisional { Self::PROVISIONAL } else { Self::ALIVE };
                 let alive = if is_alive { alive } else { 0 };
                 let known = if is_same(there, flow) { Self::KNOWN | alive } else { 0 };

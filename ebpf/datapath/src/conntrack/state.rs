@@ -6,8 +6,8 @@
 
 use crate::{
     abi::{
-        CLOSED, ConnectionEvent, FINISHED, HANDSHAKE, INGRESS_MARKS, OPEN, TIME_WAIT, UNCONFIRMED,
-        VIA_INGRESS,
+        CLOSED, ConnectionEvent, FINISHED, HANDSHAKE, INGRESS_MARKS, OPEN, PROVISIONAL, TIME_WAIT,
+        UNCONFIRMED, VIA_INGRESS,
     },
     wire::ip::Side,
     wire::protocol::{ACK, FIN, RST, SYN, begins},
@@ -20,7 +20,7 @@ const ENDS: u8 = 0b11;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FlowState {
     /// The client's end, with [`UNCONFIRMED`], [`HANDSHAKE`], [`TIME_WAIT`], [`INGRESS_MARKS`] and
-    /// [`PROVISIONAL`](crate::abi::PROVISIONAL).
+    /// [`PROVISIONAL`].
     client: u8,
     /// The task's end, below six bits of a number. With TCP, it acknowledges the task's FIN, or its
     /// last segment while the flow is unconfirmed. In [`TIME_WAIT`], it is the time of the close,
@@ -228,6 +228,17 @@ impl FlowState {
         flags & (SYN | FIN | RST) == 0 && (!self.awaits_confirmation() || flags & ACK == 0)
     }
 
+    /// Whether a task's segment with these flags must not reach the client.
+    ///
+    /// A retransmitted SYN may have opened the connection at another task, and left it half-open
+    /// here. This task responds to that connection's segments with a reset that lacks the ACK flag.
+    /// The reset closes the flow, so the client's next segment is searched for.
+    #[inline(always)]
+    pub(crate) const fn withholds(self, flags: u8) -> bool {
+        flags & (RST | ACK) == RST
+            && (self.has(PROVISIONAL) || self.has(HANDSHAKE) && self.end(Side::Task) == OPEN)
+    }
+
     /// The state after a packet, and the connection events that it causes.
     ///
     /// * `has_moved` - it is a request through another ingress node than before.
@@ -274,9 +285,12 @@ impl FlowState {
             && flags & (SYN | ACK | RST) == ACK
             && self.task == expecting(number)
         {
-            return Self { client: self.client & INGRESS_MARKS | end, task: OPEN };
+            // One in 63 segments of another connection gets here, too.
+            return Self { client: self.client & (INGRESS_MARKS | PROVISIONAL) | end, task: OPEN };
         }
-        Self { client: self.client & !ENDS | end, ..self }
+        // After a reset, a segment gets here only if no other task has its connection.
+        let settled = if self.end(Side::Task) == CLOSED { PROVISIONAL } else { 0 };
+        Self { client: self.client & !(ENDS | settled) | end, ..self }
     }
 
     /// After a request, once both sides have sent a FIN.
@@ -295,9 +309,13 @@ impl FlowState {
     fn after_response(self, Segment { flags, number, .. }: Segment) -> Self {
         let end = self.end(Side::Task);
         if ending(flags) > end {
-            Self { task: with_number(ending(flags), number), ..self }
+            let mark = if self.withholds(flags) { PROVISIONAL } else { 0 };
+            let client = self.client & !PROVISIONAL | mark;
+            Self { client, task: with_number(ending(flags), number) }
         } else if end == OPEN && self.awaits_confirmation() && flags & (SYN | ACK) != 0 {
-            Self { task: expecting(number), ..self }
+            // A repeated SYN-ACK: by now, the client has repeated its SYN.
+            let mark = if flags & SYN != 0 && self.task != OPEN { PROVISIONAL } else { 0 };
+            Self { client: self.client | mark, task: expecting(number) }
         } else {
             self
         }
@@ -322,7 +340,7 @@ impl FlowState {
             (true, OPEN) => Events::of(in_handshake && is_direct && flags & SYN != 0, None),
             (true, FINISHED) if in_handshake => Events::NONE,
             (true, FINISHED) => only(ConnectionEvent::Closed),
-            (true, _) if in_handshake => only(ConnectionEvent::Refused),
+            (true, _) if in_handshake && flags & ACK != 0 => only(ConnectionEvent::Refused),
             (true, _) if is_unconfirmed => only(ConnectionEvent::Stale),
             (true, _) => only(ConnectionEvent::TaskReset),
         }

@@ -4,7 +4,7 @@ use crate::{
     Reason,
     abi::{Counter, Flow, FlowKey, HANDSHAKE},
     conntrack::ConntrackTables,
-    conntrack::flow::reverse_key,
+    conntrack::flow::{is_direct, reverse_key},
     conntrack::state::{Events, FlowState, Kind, Segment, stamp},
     conntrack::table::Lookup,
     handover::StageTables,
@@ -89,6 +89,9 @@ pub(crate) fn advanced<T: ConntrackTables + StageTables>(
 }
 
 /// Copies the flow that a task's packet responds to, and applies the packet; false without one.
+///
+/// # Errors
+/// The packet is a reset that the flow [withholds](FlowState::withholds).
 #[inline(always)]
 pub(crate) fn response<F: Family, P: Packet, T: ConntrackTables>(
     packet: &P,
@@ -96,10 +99,10 @@ pub(crate) fn response<F: Family, P: Packet, T: ConntrackTables>(
     vni: u32,
     flow: &mut Flow,
     tables: &T,
-) -> bool {
+) -> Result<bool, Reason> {
     let key = reverse_key(ip, vni);
     if lookup(&key, flow, tables) != Lookup::Found {
-        return false;
+        return Ok(false);
     }
     let flags = tcp_flags(packet, ip);
     if !flow.state().ignores_response(flags) {
@@ -110,10 +113,15 @@ pub(crate) fn response<F: Family, P: Packet, T: ConntrackTables>(
         let number =
             sequence.wrapping_add(payload).wrapping_add(u8::from(flags & (SYN | FIN | RST) != 0));
         let segment = Segment { is_from_task: true, flags, number, ..Segment::default() };
+        // A connection to a task's own address cannot be at another task.
+        let is_withheld = flow.state().withholds(flags) && !is_direct(&key, flow);
         let events = tables.advance(&key, flow, segment);
         report(&key, flow, events, tables);
+        if is_withheld {
+            return Err(Reason::TaskResetWithheld);
+        }
     }
-    true
+    Ok(true)
 }
 
 /// Counts and logs connection events, if there are any.

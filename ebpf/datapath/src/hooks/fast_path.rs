@@ -186,7 +186,7 @@ pub(crate) fn return_response<F: Family, P: Skb, T: Tables>(
     tables: &T,
 ) -> Decision {
     let mut flow = Flow::default();
-    let is_response = track::response(packet, ip, 0, &mut flow, tables);
+    let is_response = track::response(packet, ip, 0, &mut flow, tables)?;
     let ip = &ip.reloaded(packet).ok_or(Reason::TaskMalformed)?;
     let config = tables.config().ok_or(Reason::NotReady)?;
     // Another node would take it for a tagged packet of this one.

@@ -101,7 +101,7 @@ pub(crate) fn to_task<F: Family, P: Skb, T: Tables>(
             return Err(Reason::TaskSpoofed);
         }
         let mut flow = Flow::default();
-        if track::response(packet, ip, vni, &mut flow, tables) {
+        if track::response(packet, ip, vni, &mut flow, tables)? {
             let is_translated = F::narrow(&flow.frontend) != source
                 || u16::from_be(flow.client_port) != ip.destination_port;
             if is_translated && !dnat::reverse(packet, ip, &flow) {

@@ -4,7 +4,7 @@ use shoal_datapath::abi::ConnectionEvent::{
     self, Accepted, Attempted, ClientReset, Closed, Refused, Stale, TaskReset,
 };
 use shoal_datapath::abi::{
-    CLOSED, FINISHED, Flow, FlowKey, HANDSHAKE, OPEN, UNCONFIRMED, VIA_INGRESS,
+    CLOSED, FINISHED, Flow, FlowKey, HANDSHAKE, OPEN, PROVISIONAL, UNCONFIRMED, VIA_INGRESS,
 };
 use shoal_datapath::conntrack::events::handshake_entry;
 use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN};
@@ -79,7 +79,7 @@ impl Case {
 }
 
 pub fn cases() -> Vec<Case> {
-    [from_clients(), from_tasks(), direct()].concat()
+    [from_clients(), from_tasks(), half_open(), direct()].concat()
 }
 
 fn from_clients() -> Vec<Case> {
@@ -156,6 +156,34 @@ fn from_tasks() -> Vec<Case> {
     ]
 }
 
+/// Handshakes that the client may have completed with another task.
+fn half_open() -> Vec<Case> {
+    const REPEATED: u8 = BEGUN | PROVISIONAL;
+    let passes = |name, before: (u8, u8), flags, after: (u8, u8)| {
+        replied(name, ours(before.0, before.1), flags).keeps(ours(after.0, after.1))
+    };
+    let withheld = |name, before: (u8, u8), client_end| {
+        let reset = frame(GATEWAY_MAC, TASK_MAC).ipv4(TASK, CLIENT).tcp_with(RST, 90, 40_000);
+        Case::new(Hook::TaskTc, name, &reset.payload(b"200 OK"))
+            .when(|world| world.flows.extend([ours(before.0, before.1)]))
+            .is(Verdict::DROP, Reason::TaskResetWithheld)
+            .keeps(ours(client_end, RESET))
+    };
+    let sent = expecting(11);
+    vec![
+        withheld("a reset of a foreign ACK is withheld", (BEGUN, sent), REPEATED).has(&[Stale]),
+        withheld("also if the task has ignored the SYN", (BEGUN, OPEN), REPEATED).has(&[Stale]),
+        withheld("so are those of the segments behind it", (REPEATED, RESET), REPEATED).has(&[]),
+        passes("a repeated SYN-ACK marks the flow", (BEGUN, sent), SYN | ACK, (REPEATED, sent)),
+        delivered("the mark outlasts the handshake", &[ours(REPEATED, EXPECTED)], ACK, 40_000)
+            .keeps(ours(PROVISIONAL, OPEN)),
+        withheld("for a foreign ACK may match by chance", (PROVISIONAL, OPEN), PROVISIONAL),
+        passes("a task's abort is not withheld", (PROVISIONAL, OPEN), RST | ACK, (OPEN, RESET)),
+        passes("a task's FIN ends the mark", (PROVISIONAL, OPEN), FIN | ACK, (OPEN, ENDED)),
+        passes("a reset passes after a search", (BEGUN, RESET), RST, (BEGUN, RESET)),
+    ]
+}
+
 /// Connections to a task's own address.
 fn direct() -> Vec<Case> {
     let entry = |marks: u8, task_end| {
@@ -202,6 +230,7 @@ fn direct() -> Vec<Case> {
         reply("there a reset refuses too", BEGUN, RST | ACK)
             .keeps(entry(BEGUN, RESET))
             .has(&[Refused]),
+        reply("no reset is withheld there", BEGUN, RST).keeps(entry(BEGUN | PROVISIONAL, RESET)),
         reply("and a later one is the task's", UNCONFIRMED, RST)
             .keeps(entry(UNCONFIRMED, RESET))
             .has(&[TaskReset]),

@@ -3,11 +3,11 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, HANDSHAKE, Mac, Mark, NO_PREVIOUS_OWNERS, Peer,
-    UNCONFIRMED, VNI_INGRESS,
+    CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, HANDSHAKE, Mac, Mark, NO_PREVIOUS_OWNERS, OPEN,
+    PROVISIONAL, Peer, UNCONFIRMED, VNI_INGRESS,
 };
 use shoal_datapath::wire::ip::mapped;
-use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
+use shoal_datapath::wire::protocol::{ACK, Protocol, RST, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
 
 use super::super::packet::{Packet, checksum, frame};
@@ -126,6 +126,10 @@ fn by_service() -> Vec<Case> {
     let datagram = flow(ASKER, LOCAL_PEER, LOCAL_VIP, Protocol::Udp);
     let ping = |to| from(ASKER_MAC, ASKER, to);
     let answer = from(LOCAL_PEER_MAC, LOCAL_PEER, ASKER).tcp(80, 40_000).payload(b"200 OK");
+    let reset = answer.clone().tcp_with(RST, 80, 40_000);
+    let half_open = |mark, task_end| {
+        (asked.0, Flow { client_end: UNCONFIRMED | HANDSHAKE | mark, task_end, ..asked.1 })
+    };
     vec![
         leaves("a service's task on another node gets the packet as it is", &request(REMOTE_VIP))
             .is(Verdict::redirect(VXLAN), Reason::TaskForwarded)
@@ -161,6 +165,10 @@ fn by_service() -> Vec<Case> {
                     .tcp(80, 40_000)
                     .payload(b"200 OK"),
             ),
+        leaves("the reset of a half-open connection is withheld", &reset)
+            .when(|world| world.flows.extend([half_open(0, OPEN)]))
+            .is(Verdict::DROP, Reason::TaskResetWithheld)
+            .keeps(half_open(PROVISIONAL, CLOSED | 11 << 2)),
         leaves("what was asked by the task's own address answers from there", &answer)
             .is(Verdict::peer(INTERFACE), Reason::TaskDelivered)
             .becomes(&answer.clone().between(ASKER_MAC, GATEWAY_MAC)),

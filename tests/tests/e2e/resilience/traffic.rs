@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -97,6 +98,53 @@ fn two_workers_that_lose_only_each_other_avoid_each_other_and_break_no_connectio
     await_served_by(&cluster, "n2", &["n1", "n2", "n3"]);
     assert_eq!((nodes(&mut before), nodes(&mut meanwhile)), (served_before, served_meanwhile));
     assert_eq!(lab.tasks(), tasks);
+}
+
+/// The tasks on `n3` get SYNs whose responses are lost, and the retransmissions go to other tasks.
+#[test]
+fn connections_that_fail_over_in_their_handshake_survive_the_return_of_their_first_task() {
+    needs_root!();
+    let cluster = cluster("rh", 2);
+    let lab = &cluster.lab;
+    let addr = SocketAddr::new(lab.addr("n2").into(), PORT);
+    let is_suspected = AtomicBool::new(false);
+    let connect = || {
+        let began = Instant::now();
+        (TcpStream::connect_timeout(&addr, RETRY_TIMEOUT).unwrap(), began.elapsed())
+    };
+    let open = || {
+        std::thread::scope(|scope| {
+            let mut clients = Vec::new();
+            while !is_suspected.load(Ordering::SeqCst) && clients.len() < 500 {
+                clients.push(scope.spawn(connect));
+                std::thread::sleep(Duration::from_millis(8));
+            }
+            let opened = clients.into_iter().map(|client| client.join().unwrap());
+            let retried = opened.filter(|(_, took)| *took > Duration::from_millis(900));
+            retried.map(|(stream, _)| stream).collect::<Vec<_>>()
+        })
+    };
+    // Without other clients, the task on `n3` would be ejected as an outlier for 30 s.
+    let others = Asker::start(lab, &hosts(&["n1"]), PORT, Duration::from_millis(4));
+    let mut streams = std::thread::scope(|scope| {
+        let clients = scope.spawn(|| lab.inside(CLIENT, open));
+        cluster.must(lab.block("n3", "n2", Traffic::DataPath));
+        await_log(&cluster, "n2", "node n3 does not respond on the data path");
+        is_suspected.store(true, Ordering::SeqCst);
+        cluster.must(clients.join().unwrap())
+    });
+    cluster.must(others.stop());
+    assert!(!streams.is_empty(), "no SYN was retransmitted");
+    let mut nodes = || -> Vec<_> {
+        let ask = |stream| http::parse_answer(&http::get_on(stream, "/", RETRY_TIMEOUT, true)?);
+        streams.iter_mut().map(|it| ask(it).map(|it| it.node).map_err(|e| e.to_string())).collect()
+    };
+    let meanwhile = nodes();
+    assert!(meanwhile.iter().all(Result::is_ok), "{meanwhile:?}");
+
+    cluster.must(lab.unblock("n3", "n2"));
+    await_served_by(&cluster, "n2", &["n1", "n2", "n3"]);
+    assert_eq!(nodes(), meanwhile);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! At a task's node, of a client that came through node 2: misses, queries and the search's end.
 
 use shoal_datapath::abi::MessageKind::{Absent, Found, Query};
-use shoal_datapath::abi::{Backend, CLOSED, Endpoint, FINISHED, PROVISIONAL, VNI_INGRESS};
+use shoal_datapath::abi::{Backend, CLOSED, Endpoint, FINISHED, OPEN, PROVISIONAL, VNI_INGRESS};
 
 use super::*;
 
@@ -60,6 +60,7 @@ fn gone(world: &mut World) {
 
 fn segments() -> Vec<Case> {
     let closed = || having(in_state(SEGMENT.flow_at(TASK), CLOSED, FINISHED));
+    let withheld = || having(in_state(SEGMENT.flow_at(TASK), PROVISIONAL, CLOSED));
     let case = |name| SEGMENT.selected(name, false);
     let last = |name| SEGMENT.relayed(name, for_task(TASK_MAC, false));
     let mut merged = case("a decapsulated GRO packet is not sent back").of_segments(3).verified(2);
@@ -95,6 +96,11 @@ fn segments() -> Vec<Case> {
             noted(12),
             noted(12),
         ),
+        SEGMENT.misses(case("a withheld reset leads to a search").when(withheld())),
+        SEGMENT
+            .reaches(last("whose end lets the next reset pass").when(withheld()), TASK)
+            .counts(Reason::FlowSecond)
+            .keeps(in_state(SEGMENT.flow_at(TASK), OPEN, CLOSED)),
     ]
 }
 
@@ -246,6 +252,7 @@ fn queries() -> Vec<Case> {
         SEGMENT.reaches(delivery.when(having(at_second)), SECOND).counts(Reason::FlowSecond),
         found(asked("however many they are", at_second).when(crowd)),
         found(asked("the last ACK finds its task", in_state(at_second, FINISHED, FINISHED))),
+        found(asked("a provisional connection is found", in_state(at_second, PROVISIONAL, OPEN))),
         absent(asked("a closed connection is not found", in_state(at_second, CLOSED, FINISHED))),
         found(SEGMENT.queried("the named task may be unknown", NO_BACKEND).when(having(at_second))),
         SEGMENT.responds(
