@@ -43,6 +43,12 @@ impl Connections {
         Self { batch: both.cycle().take(per_step).collect(), open: Vec::new() }
     }
 
+    /// Keeps a connection that another client has opened during a step.
+    pub fn adopt(&mut self, entry: Entry, stream: TcpStream) -> Result<()> {
+        self.open.push(Connection::new(entry, stream, false)?);
+        Ok(())
+    }
+
     /// Drops the connections for which `work` fails, as broken.
     fn each(&mut self, log: &mut Log, work: impl Fn(&mut Connection, &mut Log) -> Result<()>) {
         self.open.retain_mut(|it| {
@@ -54,6 +60,12 @@ impl Connections {
 }
 
 impl Connection {
+    fn new(entry: Entry, stream: TcpStream, is_busy: bool) -> Result<Self> {
+        let flow = Flow { task: wire::identity(&wire::exchange(&stream, "")?)?.task };
+        stream.set_nonblocking(true)?;
+        Ok(Self { entry, stream, flow, age: 0, is_busy, asked: None, expected: Vec::new() })
+    }
+
     fn ask(&mut self) -> Result<()> {
         if self.asked.is_none() {
             let word = self.stream.local_addr()?.to_string();
@@ -96,18 +108,7 @@ impl Client for Connections {
         self.open.retain(|it| it.age < LIFETIME);
         for &(entry, is_busy) in &self.batch {
             self.open.extend(log.request(entry, || {
-                let stream = Source::fresh().connect(entry.address, TIMEOUT)?;
-                let task = wire::identity(&wire::exchange(&stream, "")?)?.task;
-                stream.set_nonblocking(true)?;
-                Ok(Connection {
-                    entry,
-                    stream,
-                    flow: Flow { task },
-                    age: 0,
-                    is_busy,
-                    asked: None,
-                    expected: Vec::new(),
-                })
+                Connection::new(entry, Source::fresh().connect(entry.address, TIMEOUT)?, is_busy)
             }));
         }
     }

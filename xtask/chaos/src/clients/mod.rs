@@ -140,7 +140,7 @@ impl Clients {
         }
         // One each, so that a dead address delays no other.
         for entry in web.into_iter().chain(edge).chain(legacy) {
-            all.push(Box::new(requests::Requests(entry)));
+            all.push(Box::new(requests::Requests::new(entry)));
         }
         for entry in filtered {
             all.push(Box::new(requests::Forbidden(entry)));
