@@ -373,7 +373,7 @@ reasons! {
     ExternalOtherFamily = 136, "external_other_family", Dropped;
 
     /// TC at a task dropped it: a reset for a client that may have completed its handshake with
-    /// another task. The client's next segment is searched for.
+    /// another task.
     TaskResetWithheld = 137, "task_reset_withheld", Dropped;
 }
 

@@ -20,7 +20,7 @@ pub enum ConnectionEvent {
     ClientReset,
     /// A reset by the task.
     TaskReset,
-    /// The task reset a connection that it never had: its own task is gone.
+    /// The task reset a connection that it never had: its own task is gone, or is another one.
     Stale,
 }
 

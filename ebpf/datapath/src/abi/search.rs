@@ -48,7 +48,8 @@ pub struct Message {
     pub backend: u32,
     /// The backend that got the packet first; 0 if its task is gone. In `Found`, the one that has
     /// the flow. In the queries for a new flow and their responses, the first that has it as a
-    /// [`PROVISIONAL`](super::PROVISIONAL) session, or 0.
+    /// [`PROVISIONAL`](super::PROVISIONAL) session, or 0. A task with a stalled handshake replaces
+    /// the one that got a segment first.
     pub task: u32,
     /// The local backend at which a query continues, or 0. Not on the wire.
     pub cursor: u32,

@@ -225,7 +225,15 @@ impl FlowState {
     #[inline(always)]
     #[must_use]
     pub const fn ignores_response(self, flags: u8) -> bool {
-        flags & (SYN | FIN | RST) == 0 && (!self.awaits_confirmation() || flags & ACK == 0)
+        let is_watched = self.awaits_confirmation() || self.has(PROVISIONAL);
+        flags & (SYN | FIN | RST) == 0 && (!is_watched || flags & ACK == 0)
+    }
+
+    /// Whether the task has ignored the SYN or repeated its SYN-ACK, so that the client may have
+    /// completed its handshake with another task.
+    #[inline(always)]
+    pub(crate) const fn is_stalled_handshake(self) -> bool {
+        self.has(HANDSHAKE) && (self.has(PROVISIONAL) || self.task == OPEN)
     }
 
     /// Whether a task's segment with these flags must not reach the client.
@@ -288,7 +296,7 @@ impl FlowState {
             // One in 63 segments of another connection gets here, too.
             return Self { client: self.client & (INGRESS_MARKS | PROVISIONAL) | end, task: OPEN };
         }
-        // After a reset, a segment gets here only if no other task has its connection.
+        // After a reset, a segment gets here by a search that has found no other task, if any runs.
         let settled = if self.end(Side::Task) == CLOSED { PROVISIONAL } else { 0 };
         Self { client: self.client & !(ENDS | settled) | end, ..self }
     }
@@ -313,9 +321,12 @@ impl FlowState {
             let client = self.client & !PROVISIONAL | mark;
             Self { client, task: with_number(ending(flags), number) }
         } else if end == OPEN && self.awaits_confirmation() && flags & (SYN | ACK) != 0 {
-            // A repeated SYN-ACK: by now, the client has repeated its SYN.
+            // A repeated SYN-ACK: by now, the client may have repeated its SYN.
             let mark = if flags & SYN != 0 && self.task != OPEN { PROVISIONAL } else { 0 };
             Self { client: self.client | mark, task: expecting(number) }
+        } else if end == OPEN && flags & SYN == 0 {
+            // The task has the connection.
+            self.without(PROVISIONAL)
         } else {
             self
         }
@@ -341,7 +352,7 @@ impl FlowState {
             (true, FINISHED) if in_handshake => Events::NONE,
             (true, FINISHED) => only(ConnectionEvent::Closed),
             (true, _) if in_handshake && flags & ACK != 0 => only(ConnectionEvent::Refused),
-            (true, _) if is_unconfirmed => only(ConnectionEvent::Stale),
+            (true, _) if in_handshake || is_unconfirmed => only(ConnectionEvent::Stale),
             (true, _) => only(ConnectionEvent::TaskReset),
         }
     }

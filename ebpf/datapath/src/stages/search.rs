@@ -214,7 +214,7 @@ impl Search {
             let flags = Message::INCOMPLETE | Message::LAST;
             return Ok(Message { backend, kind: MessageKind::Query, flags, ..*last });
         } else if self.backend(last.task, tables).is_some() {
-            // It may have the connection as closed, or have evicted it.
+            // It may have the connection as closed or as a stalled handshake, or have evicted it.
             end.backend = last.task;
         }
         Ok(end)

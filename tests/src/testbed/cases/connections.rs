@@ -178,8 +178,9 @@ fn half_open() -> Vec<Case> {
         delivered("the mark outlasts the handshake", &[ours(REPEATED, EXPECTED)], ACK, 40_000)
             .keeps(ours(PROVISIONAL, OPEN)),
         withheld("for a foreign ACK may match by chance", (PROVISIONAL, OPEN), PROVISIONAL),
+        passes("the task's first segment ends the mark", (PROVISIONAL, OPEN), ACK, (OPEN, OPEN)),
         passes("a task's abort is not withheld", (PROVISIONAL, OPEN), RST | ACK, (OPEN, RESET)),
-        passes("a task's FIN ends the mark", (PROVISIONAL, OPEN), FIN | ACK, (OPEN, ENDED)),
+        passes("its FIN ends the mark too", (PROVISIONAL, OPEN), FIN | ACK, (OPEN, ENDED)),
         passes("a reset passes after a search", (BEGUN, RESET), RST, (BEGUN, RESET)),
     ]
 }
@@ -230,7 +231,9 @@ fn direct() -> Vec<Case> {
         reply("there a reset refuses too", BEGUN, RST | ACK)
             .keeps(entry(BEGUN, RESET))
             .has(&[Refused]),
-        reply("no reset is withheld there", BEGUN, RST).keeps(entry(BEGUN | PROVISIONAL, RESET)),
+        reply("no reset is withheld there", BEGUN, RST)
+            .keeps(entry(BEGUN | PROVISIONAL, RESET))
+            .has(&[Stale]),
         reply("and a later one is the task's", UNCONFIRMED, RST)
             .keeps(entry(UNCONFIRMED, RESET))
             .has(&[TaskReset]),

@@ -1,10 +1,14 @@
 //! At a task's node, of a client that came through node 2: misses, queries and the search's end.
 
 use shoal_datapath::abi::MessageKind::{Absent, Found, Query};
-use shoal_datapath::abi::{Backend, CLOSED, Endpoint, FINISHED, OPEN, PROVISIONAL, VNI_INGRESS};
+use shoal_datapath::abi::{
+    Backend, CLOSED, Endpoint, FINISHED, HANDSHAKE, OPEN, PROVISIONAL, UNCONFIRMED, VNI_INGRESS,
+};
+use shoal_datapath::expecting;
 
 use super::*;
 
+const BEGUN: u8 = UNCONFIRMED | HANDSHAKE;
 const SEGMENT: Client = Client(Kind::Segment, THERE);
 const OPENING: Client = Client(Kind::Syn, THERE);
 const DATAGRAM: Client = Client(Kind::Datagram, THERE);
@@ -235,6 +239,11 @@ fn queries() -> Vec<Case> {
     let asked = |name, entry| SEGMENT.queried(name, LOCAL_BACKEND).when(having(entry));
     let found = |case| SEGMENT.responds(case, Found, SECOND_BACKEND);
     let absent = |case| SEGMENT.responds(case, Absent, LOCAL_BACKEND);
+    // Its task gets the segment if no other has the connection.
+    let stalled = |name, client_end, task_end| {
+        let noted = Message { task: SECOND_BACKEND, ..message(Absent, LOCAL_BACKEND, 1) };
+        SEGMENT.leaves(asked(name, in_state(at_second, client_end, task_end)), macs(noted), THERE)
+    };
     let session = |name, seconds| {
         let flow = in_state(DATAGRAM.flow_at(SECOND), 0, ago(seconds));
         DATAGRAM.queried(name, LOCAL_BACKEND).when(having(flow))
@@ -253,6 +262,9 @@ fn queries() -> Vec<Case> {
         found(asked("however many they are", at_second).when(crowd)),
         found(asked("the last ACK finds its task", in_state(at_second, FINISHED, FINISHED))),
         found(asked("a provisional connection is found", in_state(at_second, PROVISIONAL, OPEN))),
+        found(asked("so is a handshake", in_state(at_second, BEGUN, expecting(1)))),
+        stalled("not one whose SYN-ACK was repeated", BEGUN | PROVISIONAL, expecting(1)),
+        stalled("nor one whose SYN was ignored", BEGUN, OPEN),
         absent(asked("a closed connection is not found", in_state(at_second, CLOSED, FINISHED))),
         found(SEGMENT.queried("the named task may be unknown", NO_BACKEND).when(having(at_second))),
         SEGMENT.responds(
