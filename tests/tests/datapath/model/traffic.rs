@@ -68,6 +68,9 @@ impl Network<'_> {
         let mut sent = self.nodes[&at].run(Hook::IngressTc, packet.bytes(), None);
         for _ in 0..HOPS_MAX {
             if sent.verdict.action == Action::Peer {
+                if is_first && flow.kind == Kind::Connection {
+                    self.nodes[&at].run(Hook::TaskTc, syn_ack(&sent.packet), None);
+                }
                 let is_named = |task: &u32| sent.packet.starts_with(&mac_of(*task));
                 return self.cluster.tasks.keys().copied().find(is_named);
             }
@@ -140,6 +143,15 @@ impl Traffic {
         }
         Ok(checked)
     }
+}
+
+/// A task's response to this SYN. The client's segments acknowledge it.
+fn syn_ack(syn: &[u8]) -> Vec<u8> {
+    let mac = |at: usize| *syn[at..].first_chunk().expect("a MAC");
+    let address = |at: usize| Ipv4Addr::from(*syn[at..].first_chunk::<4>().expect("an IP"));
+    let port = |at: usize| u16::from_be_bytes([syn[at], syn[at + 1]]);
+    let response = frame(mac(6), mac(0)).ipv4(address(30), address(26));
+    response.tcp_with(SYN | ACK, port(36), port(34)).numbers(0x0506_0707, 0).bytes()
 }
 
 fn entry(cluster: &Cluster, dice: &mut Dice) -> Option<u16> {

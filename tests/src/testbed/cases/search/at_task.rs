@@ -101,10 +101,14 @@ fn segments() -> Vec<Case> {
             noted(12),
         ),
         SEGMENT.misses(case("a withheld reset leads to a search").when(withheld())),
-        SEGMENT
-            .reaches(last("whose end lets the next reset pass").when(withheld()), TASK)
-            .counts(Reason::FlowSecond)
-            .keeps(in_state(SEGMENT.flow_at(TASK), OPEN, CLOSED)),
+        SEGMENT.caches(
+            SEGMENT
+                .reaches(last("whose end lets the next reset pass").when(withheld()), TASK)
+                .counts(Reason::FlowSecond)
+                .keeps(in_state(SEGMENT.flow_at(TASK), OPEN, CLOSED)),
+            Cache::default(),
+            noted(0),
+        ),
     ]
 }
 
