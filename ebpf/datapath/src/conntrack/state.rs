@@ -324,7 +324,7 @@ impl FlowState {
             // A repeated SYN-ACK: by now, the client may have repeated its SYN.
             let mark = if flags & SYN != 0 && self.task != OPEN { PROVISIONAL } else { 0 };
             Self { client: self.client | mark, task: expecting(number) }
-        } else if end == OPEN && flags & SYN == 0 {
+        } else if end == OPEN && flags & (SYN | ACK) == ACK {
             // The task has the connection.
             self.without(PROVISIONAL)
         } else {
