@@ -375,6 +375,8 @@ reasons! {
     /// TC at a task dropped it: a reset for a client that may have completed its handshake with
     /// another task.
     TaskResetWithheld = 137, "task_reset_withheld", Dropped;
+    /// The task's node dropped it: its connection has closed since a search found it there.
+    SearchOutdated = 138, "search_outdated", Dropped;
 }
 
 impl Reason {

@@ -66,7 +66,7 @@ families! {
             "TCP connections by result: accepted after a complete handshake, or refused by the task.";
         RESETS: Counter "service_resets" [service, by]
             "Connections that ended with a reset: by the client, by the task, or as stale because \
-             their task no longer existed.";
+             their task no longer existed or they were half-open.";
         OPEN: Gauge "service_open_connections" [service]
             "Accepted connections that neither side has closed.";
         HANDSHAKE: Histogram "service_handshake_seconds" [service]

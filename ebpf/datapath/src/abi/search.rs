@@ -48,8 +48,7 @@ pub struct Message {
     pub backend: u32,
     /// The backend that got the packet first; 0 if its task is gone. In `Found`, the one that has
     /// the flow. In the queries for a new flow and their responses, the first that has it as a
-    /// [`PROVISIONAL`](super::PROVISIONAL) session, or 0. A task with a stalled handshake replaces
-    /// the one that got a segment first.
+    /// [`PROVISIONAL`](super::PROVISIONAL) session, or 0.
     pub task: u32,
     /// The local backend at which a query continues, or 0. Not on the wire.
     pub cursor: u32,
@@ -62,8 +61,8 @@ pub struct Message {
 }
 
 impl Message {
-    /// The search has left out a task that may have the flow. In a `Miss`: the task has a
-    /// provisional session.
+    /// The search has left out a task that may have the flow, also by ending at the first that has
+    /// a TCP connection. In a `Miss`: the task has a provisional session.
     pub const INCOMPLETE: u8 = 1;
     /// No other node is queried after this one. Without [`Self::INCOMPLETE`], a query's node
     /// delivers the packet itself, to a task that is newer than the ingress node's tables.

@@ -51,7 +51,8 @@ pub const PREVIOUS_OWNERS_MAC: u8 = 0x02;
 ///
 /// * A datagram from the ingress node is searched for otherwise.
 /// * A segment in a daisy chain passes by a task that has the connection as closed.
-/// * At the end of a search, the task opens the flow but does not keep the client.
+/// * At the end of a search, the task opens the flow but does not keep the client. A segment is
+///   dropped if its connection has closed meanwhile.
 pub const OPEN_ONLY: u8 = 1;
 /// Mark: a node has sent the packet on to a previous owner. On overlay networks, whose VNI cannot
 /// say it.

@@ -18,9 +18,9 @@ impl ClientPort {
     /// Whatever flow is, it has neither ended nor gone idle.
     const OPEN: u32 = 1 << 18;
     /// The flow that was looked for is, and still belongs to its task: a connection that has not
-    /// been closed or a UDP session, unless it is provisional.
+    /// been closed, or a UDP session that is not provisional.
     const ALIVE: u32 = 1 << 19;
-    /// The flow that was looked for is, as a [`PROVISIONAL`] session or a stalled handshake.
+    /// The flow that was looked for is, as a [`PROVISIONAL`] session.
     const PROVISIONAL: u32 = 1 << 20;
 
     /// * `there` - what is remembered under `key`.
@@ -33,10 +33,7 @@ impl ClientPort {
                     true => there.state().is_session(flow.task_end),
                     false => !there.state().has_ended() || there.state().awaits_last(),
                 };
-                let is_provisional = match is_udp(key) {
-                    true => there.state().has(PROVISIONAL),
-                    false => there.state().is_stalled_handshake(),
-                };
+                let is_provisional = is_udp(key) && there.state().has(PROVISIONAL);
                 let alive = if is_provisional { Self::PROVISIONAL } else { Self::ALIVE };
                 let alive = if is_alive { alive } else { 0 };
                 let known = if is_same(there, flow) { Self::KNOWN | alive } else { 0 };

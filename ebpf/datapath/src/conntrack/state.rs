@@ -229,13 +229,6 @@ impl FlowState {
         flags & (SYN | FIN | RST) == 0 && (!is_watched || flags & ACK == 0)
     }
 
-    /// Whether the task has ignored the SYN or repeated its SYN-ACK, so that the client may have
-    /// completed its handshake with another task.
-    #[inline(always)]
-    pub(crate) const fn is_stalled_handshake(self) -> bool {
-        self.has(HANDSHAKE) && (self.has(PROVISIONAL) || self.task == OPEN)
-    }
-
     /// Whether a task's segment with these flags must not reach the client.
     ///
     /// A retransmitted SYN may have opened the connection at another task, and left it half-open

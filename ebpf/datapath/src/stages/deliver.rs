@@ -63,7 +63,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
     let found = tables.find_client_port(&key, &flow, is_syn);
     if (!found.is_alive() || request.is_renewal())
         && segment.flags & SYN == 0
-        && is_miss(&key, found, (request, endpoint), tables)
+        && is_miss(&key, found, (request, endpoint), tables)?
     {
         return report_miss((endpoint.backend(), found.is_provisional()), tables);
     }
@@ -128,28 +128,36 @@ fn without_task<T: Tables>(request: &Request, (is_udp, flags): (bool, u8), table
 
 /// Whether a packet whose flow is not alive at its task must be searched for. At the end of a
 /// search, it updates the flow's [note](crate::lb::pins) instead.
+///
+/// # Errors
+/// The connection has closed since the search found it. If a withheld reset has closed it, this
+/// segment would cause one that reaches the client.
 #[inline(always)]
 fn is_miss<T: Tables>(
     key: &FlowKey,
     found: ClientPort,
     (request, endpoint): (&Request, &Endpoint),
     tables: &T,
-) -> bool {
+) -> Result<bool, Reason> {
     let is_closed = !is_udp(key) && found.is_known(false);
     if tables.links_of(request.service).is_none() {
-        return false;
+        return Ok(false);
     }
     if request.named_by != NamedBy::Ring {
         if !request.is_first_hop() && (is_udp(key) || is_closed) {
+            // A node that does not search yet may have begun a daisy chain.
+            if is_closed && request.open_only && request.previous_owners[0] == 0 {
+                return Err(Reason::SearchOutdated);
+            }
             tables.note(key, is_closed);
         }
-        return false;
+        return Ok(false);
     }
     if !is_udp(key) {
-        return !(is_closed && tables.is_noted(key));
+        return Ok(!(is_closed && tables.is_noted(key)));
     }
-    (request.target_port != DNS || request.needs_affinity(endpoint, tables))
-        && (request.open_only || tables.is_noted(key))
+    Ok((request.target_port != DNS || request.needs_affinity(endpoint, tables))
+        && (request.open_only || tables.is_noted(key)))
 }
 
 /// Opens a flow whose task is its own client.

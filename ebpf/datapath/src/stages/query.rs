@@ -111,8 +111,8 @@ fn first_local<T: Tables>(named: u32, (service, node): (u16, u16), tables: &T) -
 }
 
 /// `FOUND` if a local backend's task has the flow, or keeps the client of a new one. Otherwise
-/// the next local backend, or 0 if this one is gone. The first task with a provisional session, or
-/// the last with a stalled handshake, is noted in the message.
+/// the next local backend, or 0 if this one is gone. The first task with a provisional session is
+/// noted in the message.
 #[inline(always)] // the body of a global function
 pub fn query_task<T: Tables>(
     key: &mut FlowKey,
@@ -134,9 +134,7 @@ pub fn query_task<T: Tables>(
         if found.is_alive() {
             return FOUND;
         }
-        if found.is_provisional()
-            && let Some(query) = tables.message().filter(|it| it.task == 0 || !is_udp(key))
-        {
+        if let Some(query) = tables.message().filter(|it| found.is_provisional() && it.task == 0) {
             tables.leave_message(&Message { task: number, ..*query });
         }
     }

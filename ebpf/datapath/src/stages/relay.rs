@@ -64,8 +64,7 @@ pub(crate) fn send_message<P: Skb, T: Tables>(
     relay(packet, (macs, node), request, tables)
 }
 
-/// Ends a search: the task gets the request whether it has the flow or not, like the last one of a
-/// daisy chain.
+/// Ends a search: no other task is offered the request, as after the last one of a daisy chain.
 ///
 /// * `open_only` - see [`OPEN_ONLY`](crate::abi::OPEN_ONLY).
 #[inline(always)]

@@ -68,8 +68,8 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         return Ok(rejected);
     }
     if next.kind == MessageKind::Found {
-        let is_provisional = next.flags & Message::INCOMPLETE != 0;
-        return deliver_finally(packet, (backend, is_provisional), request, tables);
+        let open_only = next.flags & Message::INCOMPLETE != 0;
+        return deliver_finally(packet, (backend, open_only), request, tables);
     }
     if tables.config().is_some_and(|config| config.node == backend.node) {
         tables.leave_message(&Message { flags: next.flags | Message::OWN, ..next });
@@ -214,14 +214,14 @@ impl Search {
             let flags = Message::INCOMPLETE | Message::LAST;
             return Ok(Message { backend, kind: MessageKind::Query, flags, ..*last });
         } else if self.backend(last.task, tables).is_some() {
-            // It may have the connection as closed or as a stalled handshake, or have evicted it.
+            // It may have the connection as closed, or have evicted it.
             end.backend = last.task;
         }
         Ok(end)
     }
 
     /// A pin to the suspected backend that a session may have left. Without one, the ring could
-    /// select the stand-in again after the session's return, and it would not search for 8 s.
+    /// select the fallback again after the session's return, and it would not search for 8 s.
     #[inline(always)]
     fn home<T: Tables>(&self, last: &Message, tables: &T) -> u32 {
         if !self.is_udp || last.flags & Message::INCOMPLETE == 0 {
@@ -242,7 +242,9 @@ impl Search {
         if !is_selected {
             tables.mark_pinned(self.place.ring, self.place.hash);
         }
-        Message { backend: found.task, flags: 0, ..*found }
+        // The flow may be half-open there, and the connection at a task that was not queried.
+        let flags = u8::from(self.account.purpose == Purpose::Connection) * Message::INCOMPLETE;
+        Message { backend: found.task, flags, ..*found }
     }
 
     #[inline(always)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use shoal_datapath::Action;
-use shoal_datapath::wire::protocol::{ACK, SYN};
+use shoal_datapath::wire::protocol::{ACK, RST, SYN};
+use shoal_datapath::{Action, Verdict};
 use shoal_tests::testbed::Hook;
 use shoal_tests::testbed::host::Node;
 use shoal_tests::testbed::packet::frame;
@@ -13,8 +13,8 @@ use shoal_tests::testbed::world::{ROUTER_MAC, UPLINK_MAC};
 use super::Dice;
 use super::cluster::{Cluster, FLOATING, PORT, address_of, mac_of};
 
-/// Of each kind, after each event.
-const NEW_FLOWS: usize = 3;
+/// After each event, a flow of each kind opens for each of these.
+const HANDSHAKES: [Handshake; 3] = [Handshake::Ordinary, Handshake::Slow, Handshake::Lost];
 /// Two for each of six nodes and one more, a miss and the delivery.
 const HOPS_MAX: usize = 17;
 
@@ -36,6 +36,19 @@ struct Flow {
     task: u32,
     /// The task that a session had before it failed over, and to which it may return.
     home: Option<u32>,
+    handshake: Handshake,
+}
+
+/// How a connection opens.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Handshake {
+    Ordinary,
+    /// The task retransmits its SYN-ACK, and the client responds after the next event.
+    Slow,
+    /// Both SYN-ACKs are lost, and the client retransmits its SYN after the next event.
+    Lost,
+    /// The retransmitted SYN has left the connection half-open at this task.
+    HalfOpenAt(u32),
 }
 
 #[derive(Default)]
@@ -68,11 +81,21 @@ impl Network<'_> {
         let mut sent = self.nodes[&at].run(Hook::IngressTc, packet.bytes(), None);
         for _ in 0..HOPS_MAX {
             if sent.verdict.action == Action::Peer {
-                if is_first && flow.kind == Kind::Connection {
-                    self.nodes[&at].run(Hook::TaskTc, syn_ack(&sent.packet), None);
-                }
                 let is_named = |task: &u32| sent.packet.starts_with(&mac_of(*task));
-                return self.cluster.tasks.keys().copied().find(is_named);
+                let task = self.cluster.tasks.keys().copied().find(is_named)?;
+                let respond =
+                    |flags| self.nodes[&at].run(Hook::TaskTc, response(&sent.packet, flags), None);
+                if is_first && flow.kind == Kind::Connection {
+                    respond(SYN | ACK);
+                    if flow.handshake != Handshake::Ordinary {
+                        respond(SYN | ACK);
+                    }
+                } else if flow.handshake == Handshake::HalfOpenAt(task)
+                    && respond(RST).verdict == Verdict::DROP
+                {
+                    return self.send(&Flow { handshake: Handshake::Ordinary, ..*flow }, false);
+                }
+                return Some(task);
             }
             let (vni, to) = sent.tunnel?;
             let next = u16::from(to.octets()[3]);
@@ -83,6 +106,16 @@ impl Network<'_> {
             at = next;
         }
         panic!("{flow:?} circles");
+    }
+
+    /// Retransmits a connection's SYN. Returns whether a task has responded.
+    fn retry(&self, flow: &mut Flow) -> bool {
+        flow.handshake = Handshake::Ordinary;
+        let Some(task) = self.send(flow, true) else { return false };
+        if task != flow.task {
+            (flow.task, flow.handshake) = (task, Handshake::HalfOpenAt(flow.task));
+        }
+        true
     }
 
     /// Sends a flow's next packet. Returns whether the flow goes on.
@@ -121,18 +154,26 @@ impl Traffic {
             if flow.kind == Kind::Sticky {
                 (flow.node, flow.port) = (entry(cluster, dice), flow.port + 1);
             }
+            if flow.handshake == Handshake::Lost && !network.retry(&mut flow) {
+                continue;
+            }
             // Twice: the first packet may leave a pin for the second.
             if network.check(&mut flow)? && network.check(&mut flow)? {
                 self.flows.push(flow);
             }
         }
-        for kind in [Kind::Connection, Kind::Session, Kind::Sticky].repeat(NEW_FLOWS) {
+        let kinds = |it| {
+            let other = Handshake::Ordinary;
+            [(Kind::Connection, it), (Kind::Session, other), (Kind::Sticky, other)]
+        };
+        for (kind, handshake) in HANDSHAKES.into_iter().flat_map(kinds) {
             // A task that stands in keeps no clients.
             if kind != Kind::Sticky || cluster.is_sticky && cluster.is_steady() {
                 self.opened += 1;
                 let (client, node) =
                     (Ipv4Addr::from(0xc612_0000 + self.opened), entry(cluster, dice));
-                let flow = Flow { kind, client, port: 40_000, node, task: 0, home: None };
+                let flow =
+                    Flow { kind, client, port: 40_000, node, task: 0, home: None, handshake };
                 let opened = network.send(&flow, true).map(|task| Flow { task, ..flow });
                 self.flows.extend(opened);
             }
@@ -145,13 +186,13 @@ impl Traffic {
     }
 }
 
-/// A task's response to this SYN. The client's segments acknowledge it.
-fn syn_ack(syn: &[u8]) -> Vec<u8> {
-    let mac = |at: usize| *syn[at..].first_chunk().expect("a MAC");
-    let address = |at: usize| Ipv4Addr::from(*syn[at..].first_chunk::<4>().expect("an IP"));
-    let port = |at: usize| u16::from_be_bytes([syn[at], syn[at + 1]]);
+/// A task's response to a segment. The client's later segments acknowledge a SYN-ACK.
+fn response(segment: &[u8], flags: u8) -> Vec<u8> {
+    let mac = |at: usize| *segment[at..].first_chunk().expect("a MAC");
+    let address = |at: usize| Ipv4Addr::from(*segment[at..].first_chunk::<4>().expect("an IP"));
+    let port = |at: usize| u16::from_be_bytes([segment[at], segment[at + 1]]);
     let response = frame(mac(6), mac(0)).ipv4(address(30), address(26));
-    response.tcp_with(SYN | ACK, port(36), port(34)).numbers(0x0506_0707, 0).bytes()
+    response.tcp_with(flags, port(36), port(34)).numbers(0x0506_0707, 0).bytes()
 }
 
 fn entry(cluster: &Cluster, dice: &mut Dice) -> Option<u16> {

@@ -172,7 +172,7 @@ fn steps() -> Vec<Case> {
         SEGMENT.caches(
             SEGMENT.leaves(
                 found("a connection that is found is pinned, and costs nothing", PREVIOUS_BACKEND),
-                for_task(PREVIOUS_MAC, false),
+                for_task(PREVIOUS_MAC, true),
                 THIRD,
             ),
             owing(0, PRICE + 5),
@@ -181,7 +181,7 @@ fn steps() -> Vec<Case> {
         SEGMENT.caches(
             SEGMENT.leaves(
                 home.when(ring(REMOTE_BACKEND, 0, 0)),
-                for_task(REMOTE_MAC, false),
+                for_task(REMOTE_MAC, true),
                 THERE,
             ),
             Cache { pin: Some((PREVIOUS_BACKEND, 4)), ..NONE },

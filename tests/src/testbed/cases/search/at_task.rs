@@ -9,13 +9,14 @@ use shoal_datapath::expecting;
 use super::*;
 
 const BEGUN: u8 = UNCONFIRMED | HANDSHAKE;
+const REPEATED: u8 = BEGUN | PROVISIONAL;
 const SEGMENT: Client = Client(Kind::Segment, THERE);
 const OPENING: Client = Client(Kind::Syn, THERE);
 const DATAGRAM: Client = Client(Kind::Datagram, THERE);
 const DNS: Client = Client(Kind::Dns, THERE);
 
 pub fn cases() -> Vec<Case> {
-    [segments(), datagrams(), provisional_sessions(), clients(), queries()].concat()
+    [segments(), half_open(), datagrams(), provisional_sessions(), clients(), queries()].concat()
 }
 
 impl Client {
@@ -64,7 +65,6 @@ fn gone(world: &mut World) {
 
 fn segments() -> Vec<Case> {
     let closed = || having(in_state(SEGMENT.flow_at(TASK), CLOSED, FINISHED));
-    let withheld = || having(in_state(SEGMENT.flow_at(TASK), PROVISIONAL, CLOSED));
     let case = |name| SEGMENT.selected(name, false);
     let last = |name| SEGMENT.relayed(name, for_task(TASK_MAC, false));
     let mut merged = case("a decapsulated GRO packet is not sent back").of_segments(3).verified(2);
@@ -100,12 +100,47 @@ fn segments() -> Vec<Case> {
             noted(12),
             noted(12),
         ),
-        SEGMENT.misses(case("a withheld reset leads to a search").when(withheld())),
+    ]
+}
+
+/// Handshakes that the client may have completed with another task.
+fn half_open() -> Vec<Case> {
+    let state = |client_end, task_end| in_state(SEGMENT.flow_at(TASK), client_end, task_end);
+    let withheld = || having(state(PROVISIONAL, CLOSED));
+    let last = |name, open_only| SEGMENT.relayed(name, for_task(TASK_MAC, open_only));
+    let (key, slow) = state(REPEATED, expecting(1));
+    let moved = SEGMENT.selected("a slow handshake is no miss at another ingress node", false);
+    let moved = moved.when(having((key, Flow { node: 3, ..slow })));
+    let outdated = last("a segment that was found before the reset is dropped", true);
+    let unlinked = |world: &mut World| {
+        world.backends.values_mut().for_each(|it| it.links = Links::default());
+    };
+    let chained = last("the end of a daisy chain lets the next reset pass", true);
+    let owners = PreviousOwners { open_only: true, ..PreviousOwners::of([PREVIOUS_BACKEND, 0]) };
+    let midway = SEGMENT.relayed("a daisy chain passes it by", [TASK_MAC, owners.to_mac()]);
+    let settles =
+        |case: Case| SEGMENT.reaches(case.when(withheld()), TASK).keeps(state(OPEN, CLOSED));
+    vec![
+        SEGMENT.reaches(moved, TASK).counts(Reason::FlowMoved).keeps((key, slow)),
+        SEGMENT
+            .reaches(last("an open connection takes what was found", true), TASK)
+            .when(having(SEGMENT.flow_at(TASK)))
+            .counts(Reason::FlowSecond),
         SEGMENT.caches(
-            SEGMENT
-                .reaches(last("whose end lets the next reset pass").when(withheld()), TASK)
-                .counts(Reason::FlowSecond)
-                .keeps(in_state(SEGMENT.flow_at(TASK), OPEN, CLOSED)),
+            outdated.when(withheld()).is(Verdict::DROP, Reason::SearchOutdated),
+            Cache::default(),
+            Cache::default(),
+        ),
+        SEGMENT
+            .misses(SEGMENT.selected("a withheld reset leads to a search", false).when(withheld())),
+        SEGMENT.caches(
+            settles(last("whose end lets the next reset pass", false)).counts(Reason::FlowSecond),
+            Cache::default(),
+            noted(0),
+        ),
+        settles(chained.when(unlinked)),
+        SEGMENT.caches(
+            SEGMENT.leaves(midway.when(withheld()), for_task(PREVIOUS_MAC, true), THIRD),
             Cache::default(),
             noted(0),
         ),
@@ -243,11 +278,6 @@ fn queries() -> Vec<Case> {
     let asked = |name, entry| SEGMENT.queried(name, LOCAL_BACKEND).when(having(entry));
     let found = |case| SEGMENT.responds(case, Found, SECOND_BACKEND);
     let absent = |case| SEGMENT.responds(case, Absent, LOCAL_BACKEND);
-    // Its task gets the segment if no other has the connection.
-    let stalled = |name, client_end, task_end| {
-        let noted = Message { task: SECOND_BACKEND, ..message(Absent, LOCAL_BACKEND, 1) };
-        SEGMENT.leaves(asked(name, in_state(at_second, client_end, task_end)), macs(noted), THERE)
-    };
     let session = |name, seconds| {
         let flow = in_state(DATAGRAM.flow_at(SECOND), 0, ago(seconds));
         DATAGRAM.queried(name, LOCAL_BACKEND).when(having(flow))
@@ -267,8 +297,8 @@ fn queries() -> Vec<Case> {
         found(asked("the last ACK finds its task", in_state(at_second, FINISHED, FINISHED))),
         found(asked("a provisional connection is found", in_state(at_second, PROVISIONAL, OPEN))),
         found(asked("so is a handshake", in_state(at_second, BEGUN, expecting(1)))),
-        stalled("not one whose SYN-ACK was repeated", BEGUN | PROVISIONAL, expecting(1)),
-        stalled("nor one whose SYN was ignored", BEGUN, OPEN),
+        found(asked("after a repeated SYN-ACK too", in_state(at_second, REPEATED, expecting(1)))),
+        found(asked("and after an ignored SYN", in_state(at_second, BEGUN, OPEN))),
         absent(asked("a closed connection is not found", in_state(at_second, CLOSED, FINISHED))),
         found(SEGMENT.queried("the named task may be unknown", NO_BACKEND).when(having(at_second))),
         SEGMENT.responds(

@@ -51,7 +51,9 @@ pub fn cases() -> Vec<Case> {
             Cache { unanswered: Some((2, [0; 2])), ..owing(40) },
         )
     };
-    let last = PreviousOwners { is_daisy_chained: true, ..PreviousOwners::default() }.to_mac();
+    let last =
+        PreviousOwners { is_daisy_chained: true, open_only: true, ..PreviousOwners::default() }
+            .to_mac();
     let pinned = Cache { pin: Some((REMOTE_PEER_BACKEND, 0)), ..none };
     let marked = |world: &mut World| {
         let slot = Slot::new(LOCAL_PEER_BACKEND, [0; 2]).with(Slot::PINNED);
