@@ -1,6 +1,7 @@
 //! The maps of the tunnel between nodes, and of next hops.
 
 use aya_ebpf::{
+    bindings::BPF_F_NO_PREALLOC,
     btf_maps::{Array, HashMap, PerCpuArray},
     helpers::bpf_get_prandom_u32,
     macros::btf_map,
@@ -22,7 +23,8 @@ use crate::{
 };
 
 #[btf_map]
-static NODE_NUMBERS: HashMap<Address, u32, { NODES_MAX as usize }> = HashMap::new();
+static NODE_NUMBERS: HashMap<Address, u32, { NODES_MAX as usize }, { BPF_F_NO_PREALLOC as usize }> =
+    HashMap::new();
 #[btf_map]
 static NODE_HINTS: Array<u32, { NODES_MAX as usize }> = Array::new();
 #[btf_map(name = "DETOURS")]
