@@ -307,9 +307,10 @@ mod tests {
             let script = format!(
                 "#!/bin/sh\ncat >/dev/null\necho '{{\"Username\":\"{user}\",\"Secret\":\"s\"}}'\n"
             );
-            std::fs::write(&helper, script).unwrap();
-            let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-            std::fs::set_permissions(&helper, mode).unwrap();
+            // A shell writes it: a descriptor of this process could be inherited by another
+            // thread's child, and `execve` would fail with ETXTBSY.
+            let write = ["-ec", r#"printf %s "$0" >"$1"; chmod +x "$1""#, &script];
+            assert!(Command::new("sh").args(write).arg(&helper).status().unwrap().success());
             let auth = ask(helper.to_str().unwrap(), "reg.io").unwrap();
             assert_eq!([&*auth.username, &*auth.password, &*auth.identitytoken], expected);
         };
