@@ -12,7 +12,7 @@ use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::asker::{Asker, RETRY_TIMEOUT, last_lost_syn};
 use shoal_tests::lab::faults::Traffic;
 use shoal_tests::lab::{CLIENT, http};
-use shoal_tests::needs_root;
+use shoal_tests::{needs_root, real_time};
 
 use super::{PORT, await_log, await_refusal, await_served_by, await_state, create, hosts, state};
 
@@ -126,12 +126,15 @@ fn connections_that_fail_over_in_their_handshake_survive_the_return_of_their_fir
     };
     // Without other clients, the task on `n3` would be ejected as an outlier for 30 s.
     let others = Asker::start(lab, &hosts(&["n1"]), PORT, Duration::from_millis(4));
-    let mut streams = std::thread::scope(|scope| {
-        let clients = scope.spawn(|| lab.inside(CLIENT, open));
-        cluster.must(lab.block("n3", "n2", Traffic::DataPath));
-        await_log(&cluster, "n2", "node n3 does not respond on the data path");
-        is_suspected.store(true, Ordering::SeqCst);
-        cluster.must(clients.join().unwrap())
+    // The SYNs must leave between the block and the suspicion, which are under 500 ms apart.
+    let mut streams = real_time::run(|| {
+        std::thread::scope(|scope| {
+            let clients = scope.spawn(|| lab.inside(CLIENT, open));
+            cluster.must(lab.block("n3", "n2", Traffic::DataPath));
+            await_log(&cluster, "n2", "node n3 does not respond on the data path");
+            is_suspected.store(true, Ordering::SeqCst);
+            cluster.must(clients.join().unwrap())
+        })
     });
     cluster.must(others.stop());
     assert!(!streams.is_empty(), "no SYN was retransmitted");
