@@ -8,6 +8,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use shoal_datapath::abi::Mac;
 use shoal_datapath::wire::protocol::{ACK, PSH};
 
+/// The default acknowledgement number of a TCP segment.
+pub const ACKNOWLEDGED: u32 = 0x0506_0708;
+
 /// A frame under construction.
 #[derive(Clone, Debug)]
 pub struct Packet {
@@ -74,7 +77,7 @@ pub fn frame(destination: Mac, source: Mac) -> Packet {
         ethertype: 0x0800,
         ip: None,
         transport: Transport::None,
-        numbers: [0x0102_0304, 0x0506_0708],
+        numbers: [0x0102_0304, ACKNOWLEDGED],
         tcp_words: 5,
         payload: Vec::new(),
         cut: None,

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{DEFERRED_MAX, FlowKey, PIN_WAYS, RING_SIZE};
 use shoal_datapath::hash;
-use shoal_datapath::lb::pins::{self, PinTables, pin_key};
+use shoal_datapath::lb::pins::{self, Note, PinTables, pin_key};
 use shoal_datapath::lb::search_budget::{BudgetTables, session_budget};
 use shoal_datapath::lb::unanswered;
 use shoal_datapath::node::Clock;
@@ -14,6 +14,7 @@ use shoal_datapath::wire::ip::{Coverage, Family, Ip, V4, V6};
 use shoal_datapath::wire::protocol::Protocol;
 
 use super::Case;
+use super::packet::ACKNOWLEDGED;
 use super::world::{NOW, beside, bytes};
 
 /// The entries that are not zero, by index.
@@ -101,8 +102,10 @@ impl Sought {
                 protocol: self.vni << 8 | u32::from(self.protocol.number()),
             };
             memory.now.set(NOW - age);
-            pins::note(&memory, &key, true);
-            pins::note(&memory, &key, cache.note.is_some());
+            let is_udp = self.protocol == Protocol::Udp;
+            let note = if is_udp { Note::SESSION } else { Note::closed(ACKNOWLEDGED) };
+            pins::note(&memory, &key, note);
+            pins::note(&memory, &key, cache.note.map_or(Note::NONE, |_| note));
         }
         for (index, debt) in [0, 1, session_budget(self.service)].into_iter().zip(cache.debts) {
             debt.inspect(|debt| memory.set_budget(index, u64::from(NOW) * 1_000_000 + debt));

@@ -6,6 +6,7 @@ use crate::{
     conntrack::state::{Events, Segment},
     conntrack::table::Lookup,
     lb::LbTables,
+    lb::pins::Note,
     node::{Clock, TaskTables},
 };
 
@@ -54,10 +55,10 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
 
     /// [`is_noted`](crate::lb::pins::is_noted) in these tables: the kernel has it as a function of
     /// its own.
-    fn is_noted(&self, key: &FlowKey) -> bool;
+    fn is_noted(&self, key: &FlowKey, note: Note) -> bool;
 
     /// The same for [`note`](crate::lb::pins::note).
-    fn note(&self, key: &FlowKey, is_set: bool);
+    fn note(&self, key: &FlowKey, note: Note);
 
     /// [`visit`](crate::lb::affinity::visit) in these tables: the kernel has it as a function of
     /// its own.

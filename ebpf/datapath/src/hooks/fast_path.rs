@@ -24,6 +24,7 @@ use crate::{
     conntrack::table::Lookup,
     conntrack::track::{self, kind_of, new_flow},
     handover::{Decision, leave_to, reject},
+    lb::pins::Note,
     lb::select::Choice,
     nat::{dnat, snat},
     skb::longest,
@@ -145,7 +146,7 @@ fn track_request<F: Family, P: Skb, T: Tables>(
     let is_session = || flow.state().is_session(segment.number) && !flow.state().has(PROVISIONAL);
     if kind == Kind::Udp
         && !(is_known && is_session() && !request.is_renewal())
-        && (request.open_only || tables.is_noted(key))
+        && (request.open_only || tables.is_noted(key, Note::SESSION))
     {
         return false;
     }

@@ -25,6 +25,26 @@ const CLOSED_NOTE: u32 = 8;
 /// can cause such pins.
 pub(crate) const WEAK: u32 = 1 << BACKEND_BITS;
 
+/// What a note says. Its entry has this in place of a backend's number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Note(pub u32);
+
+impl Note {
+    /// Writing it removes a note.
+    pub const NONE: Self = Self(0);
+    /// The UDP session is at another task.
+    pub const SESSION: Self = Self(1);
+
+    /// No other task has the closed connection to which a segment belongs. The upper half of its
+    /// acknowledgement number tells that from a later connection with the same ports.
+    #[inline(always)]
+    #[must_use]
+    pub const fn closed(acknowledged: u32) -> Self {
+        const { assert!(BACKEND_BITS > u16::BITS) };
+        Self(Self::SESSION.0 + 1 + (acknowledged >> u16::BITS))
+    }
+}
+
 /// The memory of `PINS`.
 pub trait PinTables {
     /// An entry; 0 if it is free.
@@ -138,24 +158,24 @@ pub fn pin<T: PinTables + Clock>(tables: &T, key: u64, backend: u32) {
 
 /// Writes a flow's note, or removes it.
 #[inline(always)] // the body of a global function
-pub fn note<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, is_set: bool) {
-    if is_set {
+pub fn note<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: Note) {
+    if note != Note::NONE {
         tables.set_budget(search_budget::NOTES_UNTIL, (tables.now() + SESSION_NOTE).into());
     }
-    pin(tables, note_key(key), is_set.into());
+    pin(tables, note_key(key), note.0);
 }
 
-/// Whether a flow has a note. For a UDP flow, it says that the session is at another task. For a
-/// closed connection, it says that no other task has an open one with the same ports.
+/// Whether a flow has this note.
 #[inline(always)] // the body of a global function
-pub fn is_noted<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, is_udp: bool) -> bool {
+pub fn is_noted<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: Note) -> bool {
     let now = tables.now();
     // Spares new flows a cache miss, on most nodes.
     if tables.budget(search_budget::NOTES_UNTIL) <= now.into() {
         return false;
     }
     let (_, entry) = find(tables, note_key(key));
-    entry.0 != 0 && entry.age(now) <= if is_udp { SESSION_NOTE } else { CLOSED_NOTE }
+    let lifetime = if note == Note::SESSION { SESSION_NOTE } else { CLOSED_NOTE };
+    entry.backend() == note.0 && entry.age(now) <= lifetime
 }
 
 /// The kinds of packet that [`steer`] tells apart.

@@ -27,6 +27,7 @@ use crate::{
     conntrack::state::{Kind, Segment, stamp},
     conntrack::track::{self, kind_of, new_flow},
     handover::{Decision, leave_to},
+    lb::pins::Note,
     nat::dnat,
     stages::daisy_chain::candidates_of,
     stages::relay::report_miss,
@@ -63,7 +64,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
     let found = tables.find_client_port(&key, &flow, is_syn);
     if (!found.is_alive() || request.is_renewal())
         && segment.flags & SYN == 0
-        && is_miss(&key, found, (request, endpoint), tables)?
+        && is_miss::<F, _, _>(packet, (&key, found), (request, endpoint), tables)?
     {
         return report_miss((endpoint.backend(), found.is_provisional()), tables);
     }
@@ -133,9 +134,9 @@ fn without_task<T: Tables>(request: &Request, (is_udp, flags): (bool, u8), table
 /// The connection has closed since the search found it. If a withheld reset has closed it, this
 /// segment would cause one that reaches the client.
 #[inline(always)]
-fn is_miss<T: Tables>(
-    key: &FlowKey,
-    found: ClientPort,
+fn is_miss<F: Family, P: Skb, T: Tables>(
+    packet: &P,
+    (key, found): (&FlowKey, ClientPort),
     (request, endpoint): (&Request, &Endpoint),
     tables: &T,
 ) -> Result<bool, Reason> {
@@ -143,21 +144,22 @@ fn is_miss<T: Tables>(
     if tables.links_of(request.service).is_none() {
         return Ok(false);
     }
+    let closed = || Note::closed(F::tcp_acknowledged(packet).unwrap_or_default());
     if request.named_by != NamedBy::Ring {
         if !request.is_first_hop() && (is_udp(key) || is_closed) {
             // A node that does not search yet may have begun a daisy chain.
             if is_closed && request.open_only && request.previous_owners[0] == 0 {
                 return Err(Reason::SearchOutdated);
             }
-            tables.note(key, is_closed);
+            tables.note(key, if is_closed { closed() } else { Note::NONE });
         }
         return Ok(false);
     }
     if !is_udp(key) {
-        return Ok(!(is_closed && tables.is_noted(key)));
+        return Ok(!(is_closed && tables.is_noted(key, closed())));
     }
     Ok((request.target_port != DNS || request.needs_affinity(endpoint, tables))
-        && (request.open_only || tables.is_noted(key)))
+        && (request.open_only || tables.is_noted(key, Note::SESSION)))
 }
 
 /// Opens a flow whose task is its own client.

@@ -9,6 +9,7 @@ use crate::{
     conntrack::track::{kind_of, new_flow},
     handover::{Decision, conclude, leave_to, or_drop, weight},
     hooks::mesh_tc::arrival,
+    lb::pins::Note,
     nat::headers::read,
     stages::begin::finish,
     stages::relay::{deliver_finally, send_message},
@@ -48,7 +49,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
         && let Some(task) = endpoint_on(request.vni, request.mac(), tables).and_then(F::address_of)
     {
         key.task = F::wide(task);
-        tables.note(&key, true);
+        tables.note(&key, Note::SESSION);
     }
     let message = tables.message().ok_or(Reason::NotReady)?;
     if message.kind == MessageKind::Query {

@@ -16,6 +16,7 @@ use shoal_datapath::{
         state::{Events, Segment},
         table::{ATTEMPTS, Change, Lookup, Storage as _, Written},
     },
+    lb::pins::Note,
 };
 
 use super::{Maps, clients, flow_storage::Scratch, global_functions, search};
@@ -127,15 +128,15 @@ impl ConntrackTables for Maps {
     }
 
     #[inline(always)]
-    fn is_noted(&self, key: &FlowKey) -> bool {
+    fn is_noted(&self, key: &FlowKey, note: Note) -> bool {
         // SAFETY: it is a reference.
-        unsafe { search::find_note(key) }
+        unsafe { search::find_note(key, note.0) }
     }
 
     #[inline(always)]
-    fn note(&self, key: &FlowKey, is_set: bool) {
+    fn note(&self, key: &FlowKey, note: Note) {
         // SAFETY: it is a reference.
-        unsafe { search::write_note(key, is_set) };
+        unsafe { search::write_note(key, note.0) };
     }
 
     #[inline(always)]

@@ -12,11 +12,10 @@ use shoal_datapath::{
         Ring, Slot, UNANSWERED_MAX,
     },
     hash::{big_slot, slot},
-    lb::pins::{self, PinTables, Steered},
+    lb::pins::{self, Note, PinTables, Steered},
     lb::search_budget::BudgetTables,
     lb::unanswered::UnansweredTables,
     stages::query,
-    wire::protocol::UDP,
     word::Word,
 };
 
@@ -57,9 +56,9 @@ pub extern "C" fn steer_flow(slot: u64, key: u64, service: u16, packet: u32) -> 
 /// `key` is a reference or null.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn find_note(key: *const FlowKey) -> bool {
+pub unsafe extern "C" fn find_note(key: *const FlowKey, note: u32) -> bool {
     // SAFETY: as the caller promises.
-    unsafe { key.as_ref() }.is_some_and(|key| pins::is_noted(&Maps, key, key.protocol as u8 == UDP))
+    unsafe { key.as_ref() }.is_some_and(|key| pins::is_noted(&Maps, key, Note(note)))
 }
 
 /// See [`note`](pins::note).
@@ -68,9 +67,9 @@ pub unsafe extern "C" fn find_note(key: *const FlowKey) -> bool {
 /// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn write_note(key: *const FlowKey, is_set: bool) -> bool {
+pub unsafe extern "C" fn write_note(key: *const FlowKey, note: u32) -> bool {
     // SAFETY: as the caller promises.
-    unsafe { key.as_ref() }.map(|key| pins::note(&Maps, key, is_set)).is_some()
+    unsafe { key.as_ref() }.map(|key| pins::note(&Maps, key, Note(note))).is_some()
 }
 
 /// # Safety

@@ -22,6 +22,7 @@ use crate::{
     skb::TEST,
 };
 
+// Only the daemon writes it, and preallocation would cost each idle node 300 KB.
 #[btf_map]
 static NODE_NUMBERS: HashMap<Address, u32, { NODES_MAX as usize }, { BPF_F_NO_PREALLOC as usize }> =
     HashMap::new();

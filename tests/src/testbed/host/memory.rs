@@ -20,14 +20,14 @@ use shoal_datapath::conntrack::{
 use shoal_datapath::lb::LbTables;
 use shoal_datapath::lb::affinity::visit;
 use shoal_datapath::lb::deny_bitmap::DenyRow;
-use shoal_datapath::lb::pins::{self, PinTables, Steered};
+use shoal_datapath::lb::pins::{self, Note, PinTables, Steered};
 use shoal_datapath::lb::rate_limit::{Admission, meter};
 use shoal_datapath::lb::screening::ScreeningTables;
 use shoal_datapath::lb::search_budget::BudgetTables;
 use shoal_datapath::lb::unanswered::UnansweredTables;
 use shoal_datapath::node::{Clock, NodeTables, TaskTables};
 use shoal_datapath::stages::query::query_task;
-use shoal_datapath::wire::protocol::{Protocol, UDP};
+use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{
     ClientPort, MacWords, Reason, SearchTables, SnatEvent, allocate_port, better_port,
     find_client_port, find_port, handover::StageTables, hash, nat::NatTables,
@@ -280,13 +280,13 @@ impl ConntrackTables for Memory<'_> {
         observe(&self.connections, key, flow, events);
     }
 
-    fn is_noted(&self, key: &FlowKey) -> bool {
+    fn is_noted(&self, key: &FlowKey, note: Note) -> bool {
         self.spend(0, 1);
-        pins::is_noted(self, key, key.protocol & 0xff == u32::from(UDP))
+        pins::is_noted(self, key, note)
     }
 
-    fn note(&self, key: &FlowKey, is_set: bool) {
-        pins::note(self, key, is_set);
+    fn note(&self, key: &FlowKey, note: Note) {
+        pins::note(self, key, note);
     }
 
     fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {

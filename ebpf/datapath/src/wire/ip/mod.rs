@@ -217,6 +217,13 @@ pub trait Family: Copy {
         Some([header[tcp::SEQUENCE + 3], header[tcp::ACKNOWLEDGED + 3]])
     }
 
+    /// TCP's acknowledgement number.
+    #[inline(always)]
+    fn tcp_acknowledged<P: Packet>(packet: &P) -> Option<u32> {
+        let header = packet.bytes::<{ tcp::WINDOW }>(Self::TRANSPORT)?;
+        Some(u32::from_be_bytes(take(header, tcp::ACKNOWLEDGED)))
+    }
+
     /// Offset of a protocol's checksum in a packet.
     #[inline(always)]
     #[must_use]

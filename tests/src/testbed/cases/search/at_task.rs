@@ -11,6 +11,8 @@ use super::*;
 const BEGUN: u8 = UNCONFIRMED | HANDSHAKE;
 const REPEATED: u8 = BEGUN | PROVISIONAL;
 const SEGMENT: Client = Client(Kind::Segment, THERE);
+/// Of a later connection with the same ports.
+const REUSED: Client = Client(Kind::Ahead(0x1_0000), THERE);
 const OPENING: Client = Client(Kind::Syn, THERE);
 const DATAGRAM: Client = Client(Kind::Datagram, THERE);
 const DNS: Client = Client(Kind::Dns, THERE);
@@ -67,6 +69,9 @@ fn segments() -> Vec<Case> {
     let closed = || having(in_state(SEGMENT.flow_at(TASK), CLOSED, FINISHED));
     let case = |name| SEGMENT.selected(name, false);
     let last = |name| SEGMENT.relayed(name, for_task(TASK_MAC, false));
+    let late = Client(Kind::Ahead(1_460), THERE);
+    let of_noted = late.selected("a note covers the acknowledgements in flight", false);
+    let of_another = REUSED.selected("but no later connection with its ports", false);
     let mut merged = case("a decapsulated GRO packet is not sent back").of_segments(3).verified(2);
     merged.context.decapsulated = true;
     let mut untagged = case("one that has bypassed the tunnel is").of_segments(3).verified(2);
@@ -100,6 +105,8 @@ fn segments() -> Vec<Case> {
             noted(12),
             noted(12),
         ),
+        late.caches(late.reaches(of_noted.when(closed()), TASK), noted(0), noted(0)),
+        REUSED.caches(REUSED.misses(of_another.when(closed())), noted(0), noted(0)),
     ]
 }
 
@@ -112,6 +119,7 @@ fn half_open() -> Vec<Case> {
     let moved = SEGMENT.selected("a slow handshake is no miss at another ingress node", false);
     let moved = moved.when(having((key, Flow { node: 3, ..slow })));
     let outdated = last("a segment that was found before the reset is dropped", true);
+    let reused = REUSED.selected("an earlier connection's note lets no reset pass", false);
     let unlinked = |world: &mut World| {
         world.backends.values_mut().for_each(|it| it.links = Links::default());
     };
@@ -138,6 +146,7 @@ fn half_open() -> Vec<Case> {
             Cache::default(),
             noted(0),
         ),
+        REUSED.caches(REUSED.misses(reused.when(withheld())), noted(0), noted(0)),
         settles(chained.when(unlinked)),
         SEGMENT.caches(
             SEGMENT.leaves(midway.when(withheld()), for_task(PREVIOUS_MAC, true), THIRD),

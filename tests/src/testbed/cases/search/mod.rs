@@ -18,7 +18,7 @@ use shoal_datapath::abi::{
 use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
 use shoal_datapath::{PreviousOwners, Reason, Verdict};
 
-use crate::testbed::packet::{Packet, frame};
+use crate::testbed::packet::{ACKNOWLEDGED, Packet, frame};
 use crate::testbed::search::{Cache, Sought};
 use crate::testbed::{Case, Hook, world::*};
 
@@ -38,6 +38,8 @@ pub fn cases() -> Vec<Case> {
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
     Segment,
+    /// A segment that acknowledges so many bytes more than the others.
+    Ahead(u32),
     Syn,
     Datagram,
     Dns,
@@ -50,7 +52,7 @@ struct Client(Kind, Ipv4Addr);
 impl Client {
     fn sought(self) -> Sought {
         let (protocol, [published, target]) = match self.0 {
-            Kind::Segment | Kind::Syn => (Protocol::Tcp, [9090, 90]),
+            Kind::Segment | Kind::Ahead(_) | Kind::Syn => (Protocol::Tcp, [9090, 90]),
             Kind::Datagram => (Protocol::Udp, [GAME, GAME]),
             Kind::Dns => (Protocol::Udp, [9053, 53]),
         };
@@ -62,6 +64,10 @@ impl Client {
         let packet = frame(destination, source).ipv4(CLIENT, address);
         match self.0 {
             Kind::Segment => packet.tcp_with(ACK, 40_000, port).payload(b"GET /"),
+            Kind::Ahead(bytes) => packet
+                .tcp_with(ACK, 40_000, port)
+                .numbers(0, ACKNOWLEDGED + bytes)
+                .payload(b"GET /"),
             Kind::Syn => packet.tcp_with(SYN, 40_000, port),
             Kind::Datagram | Kind::Dns => packet.udp(40_000, port).payload(b"move"),
         }
