@@ -100,13 +100,14 @@ impl Nodes {
         let right: StdHashMap<Address, u32> =
             self.wanted.iter().map(|(number, address)| (*address, u32::from(*number))).collect();
         let held: StdHashMap<Address, u32> = self.numbers.iter().filter_map(Result::ok).collect();
+        // First, because an insertion can fail for lack of room or memory.
+        for address in held.keys().filter(|address| !right.contains_key(*address)) {
+            remove(&mut self.numbers, address, maps::NODE_NUMBERS)?;
+        }
         for (address, number) in &right {
             if held.get(address) != Some(number) {
                 self.put_number(*address, *number)?;
             }
-        }
-        for address in held.keys().filter(|address| !right.contains_key(*address)) {
-            remove(&mut self.numbers, address, maps::NODE_NUMBERS)?;
         }
         let hinted = self.wanted.values().map(|address| (node_hint(address), right[address]));
         for (place, number) in hinted.collect::<BTreeMap<_, _>>() {
@@ -128,8 +129,8 @@ impl Nodes {
             self.forget_macs(number)?;
         }
         self.write(number, address)?;
-        self.put_number(address, number.into())?;
-        self.forget_number(before.filter(|before| *before != address), number)
+        self.forget_number(before.filter(|before| *before != address), number)?;
+        self.put_number(address, number.into())
     }
 
     pub(crate) fn remove(&mut self, number: u16) -> Result<(), Error> {

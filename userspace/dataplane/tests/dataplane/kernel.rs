@@ -1,4 +1,6 @@
 //! One host: what is in the kernel after each call.
+use std::collections::BTreeMap;
+
 use shoal_tests::lab::netns::Netns;
 use shoal_tests::needs_root;
 
@@ -10,7 +12,8 @@ use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, MapData};
 use shoal_api::{BackendState, Protocol};
 use shoal_datapath::abi::{
-    Address, Backend, Client, Config, Endpoint, EndpointKey, Flow, FlowKey, Frontend, Node, maps,
+    Address, Backend, Client, Config, Endpoint, EndpointKey, Flow, FlowKey, Frontend, NODES_MAX,
+    Node, maps,
 };
 use shoal_dataplane::{Options, TcMode, WHOLE_EVERY, XdpMode, unload};
 use shoal_routing::keys::frontend_key;
@@ -172,6 +175,27 @@ fn drift_is_found_and_repaired() {
         assert_eq!(hints.get(&2, 0).unwrap(), 2);
         assert_eq!(dataplane.resync().await.unwrap(), 0);
         assert!(dataplane.repaired() > 0);
+    });
+}
+
+#[test]
+fn node_numbers_are_repaired_when_stale_entries_fill_their_map() {
+    needs_root!();
+    let host = Host::alone();
+    host.ns.block_on(|| async {
+        let mut dataplane = load(&host.options).await;
+        dataplane.apply(&plan(1, 2, &[task(8, 2)])).await.unwrap();
+        let mut numbers: HashMap<_, Address, u32> =
+            pinned(host.pin_dir(), maps::NODE_NUMBERS).try_into().unwrap();
+        let right: BTreeMap<_, _> = numbers.iter().map(Result::unwrap).collect();
+        right.keys().for_each(|address| numbers.remove(address).unwrap());
+        for number in 0..NODES_MAX {
+            numbers.insert(u128::from(number).to_le_bytes(), number, 0).unwrap();
+        }
+        for _ in 0..=WHOLE_EVERY {
+            dataplane.resync().await.unwrap();
+        }
+        assert_eq!(numbers.iter().map(Result::unwrap).collect::<BTreeMap<_, _>>(), right);
     });
 }
 
