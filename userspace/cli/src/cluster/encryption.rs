@@ -9,6 +9,7 @@ use shoal_api::{Cluster, Encrypt, Encryption, EncryptionPhase, NodeState};
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
+use crate::output::sentence;
 use crate::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -65,7 +66,7 @@ pub async fn wait(client: &Client, rotates: bool) -> anyhow::Result<()> {
                 }
                 holdups
             }
-            Err(error) => vec![crate::sentence::sentence(&error)],
+            Err(error) => vec![format!("a manager: {}", sentence(&error))],
         };
         if since.elapsed() >= SLOW && holdups != told {
             holdups.iter().for_each(|holdup| eprintln!("  waiting for {holdup}"));
