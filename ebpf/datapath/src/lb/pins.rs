@@ -33,15 +33,27 @@ impl Note {
     /// Writing it removes a note.
     pub const NONE: Self = Self(0);
     /// The UDP session is at another task.
-    pub const SESSION: Self = Self(1);
+    pub const SESSION: Self = Self(1 << u16::BITS);
+    /// The mark of [`closed`](Self::closed).
+    const CLOSED: u32 = 2 << u16::BITS;
+    /// How far the acknowledgements in flight may be ahead of the noted one, in steps of 64 KiB:
+    /// Linux's default limit of a send buffer.
+    const WINDOW: u32 = 64;
 
     /// No other task has the closed connection to which a segment belongs. The upper half of its
     /// acknowledgement number tells that from a later connection with the same ports.
     #[inline(always)]
     #[must_use]
     pub const fn closed(acknowledged: u32) -> Self {
-        const { assert!(BACKEND_BITS > u16::BITS) };
-        Self(Self::SESSION.0 + 1 + (acknowledged >> u16::BITS))
+        const { assert!(Self::CLOSED < 1 << BACKEND_BITS) };
+        Self(Self::CLOSED | acknowledged >> u16::BITS)
+    }
+
+    /// Whether it applies to a packet that would cause the other note.
+    #[inline(always)]
+    const fn covers(self, other: Self) -> bool {
+        (self.0 ^ other.0) >> u16::BITS == 0
+            && other.0.wrapping_sub(self.0) & 0xffff <= Self::WINDOW
     }
 }
 
@@ -165,7 +177,7 @@ pub fn note<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: Note) 
     pin(tables, note_key(key), note.0);
 }
 
-/// Whether a flow has this note.
+/// Whether a flow has a note that covers this one.
 #[inline(always)] // the body of a global function
 pub fn is_noted<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: Note) -> bool {
     let now = tables.now();
@@ -175,7 +187,7 @@ pub fn is_noted<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: No
     }
     let (_, entry) = find(tables, note_key(key));
     let lifetime = if note == Note::SESSION { SESSION_NOTE } else { CLOSED_NOTE };
-    entry.backend() == note.0 && entry.age(now) <= lifetime
+    Note(entry.backend()).covers(note) && entry.age(now) <= lifetime
 }
 
 /// The kinds of packet that [`steer`] tells apart.

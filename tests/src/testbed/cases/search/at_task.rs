@@ -12,7 +12,7 @@ const BEGUN: u8 = UNCONFIRMED | HANDSHAKE;
 const REPEATED: u8 = BEGUN | PROVISIONAL;
 const SEGMENT: Client = Client(Kind::Segment, THERE);
 /// Of a later connection with the same ports.
-const REUSED: Client = Client(Kind::Ahead(0x1_0000), THERE);
+const REUSED: Client = Client(Kind::Ahead(65 << 16), THERE);
 const OPENING: Client = Client(Kind::Syn, THERE);
 const DATAGRAM: Client = Client(Kind::Datagram, THERE);
 const DNS: Client = Client(Kind::Dns, THERE);
@@ -69,9 +69,11 @@ fn segments() -> Vec<Case> {
     let closed = || having(in_state(SEGMENT.flow_at(TASK), CLOSED, FINISHED));
     let case = |name| SEGMENT.selected(name, false);
     let last = |name| SEGMENT.relayed(name, for_task(TASK_MAC, false));
-    let late = Client(Kind::Ahead(1_460), THERE);
+    let late = Client(Kind::Ahead(64 << 16), THERE);
     let of_noted = late.selected("a note covers the acknowledgements in flight", false);
     let of_another = REUSED.selected("but no later connection with its ports", false);
+    let behind = Client(Kind::Ahead(u32::MAX << 16), THERE);
+    let of_lower = behind.selected("nor one whose numbers are lower", false);
     let mut merged = case("a decapsulated GRO packet is not sent back").of_segments(3).verified(2);
     merged.context.decapsulated = true;
     let mut untagged = case("one that has bypassed the tunnel is").of_segments(3).verified(2);
@@ -107,6 +109,7 @@ fn segments() -> Vec<Case> {
         ),
         late.caches(late.reaches(of_noted.when(closed()), TASK), noted(0), noted(0)),
         REUSED.caches(REUSED.misses(of_another.when(closed())), noted(0), noted(0)),
+        behind.caches(behind.misses(of_lower.when(closed())), noted(0), noted(0)),
     ]
 }
 

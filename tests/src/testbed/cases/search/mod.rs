@@ -66,7 +66,7 @@ impl Client {
             Kind::Segment => packet.tcp_with(ACK, 40_000, port).payload(b"GET /"),
             Kind::Ahead(bytes) => packet
                 .tcp_with(ACK, 40_000, port)
-                .numbers(0, ACKNOWLEDGED + bytes)
+                .numbers(0, ACKNOWLEDGED.wrapping_add(bytes))
                 .payload(b"GET /"),
             Kind::Syn => packet.tcp_with(SYN, 40_000, port),
             Kind::Datagram | Kind::Dns => packet.udp(40_000, port).payload(b"move"),
