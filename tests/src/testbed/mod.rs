@@ -33,8 +33,8 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    Address, Counter, Flow, FlowKey, FragmentKey, HANDSHAKE, Mac, Mark, SEVERAL_UPLINKS, SnatEntry,
-    SnatFlow, SnatKey, UNCONFIRMED,
+    Address, Counter, Flow, FlowKey, FragmentKey, HANDSHAKE, Mac, Mark, PROVISIONAL,
+    SEVERAL_UPLINKS, SnatEntry, SnatFlow, SnatKey, UNCONFIRMED,
 };
 pub use shoal_datapath::trace::Hook;
 use shoal_datapath::wire::protocol::{SYN, TCP};
@@ -313,6 +313,14 @@ impl Case {
             (false, true) => 0,
         };
         self.keeps((key, Flow { client_end: flow.client_end | mark, ..flow }))
+    }
+
+    /// If the packet is a SYN, the flow that it opens must be provisional.
+    #[must_use]
+    pub fn provisionally(mut self) -> Self {
+        let mark = if self.is_syn() { PROVISIONAL } else { 0 };
+        self.expected.flows.values_mut().for_each(|flow| flow.client_end |= mark);
+        self
     }
 
     /// Whether the packet, with or without an Ethernet header, is an IPv4 SYN.

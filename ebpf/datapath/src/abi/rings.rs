@@ -24,11 +24,11 @@ impl Slot {
     /// Flag: a flow of the slot may have a [pin](crate::lb::pins). Only programs set it, so a new
     /// ring begins without.
     pub const PINNED: u64 = 1 << Self::FLAG_SHIFT;
-    /// Flag: the slot has changed its owner lately, so a UDP session may be at another task.
+    /// Flag: the slot has changed its owner lately, so a flow may have begun at another task.
     pub const MOVED: u64 = Self::PINNED << 1;
     /// Flag: the owner is the fallback for a task that is missing, and keeps no new clients.
     pub const FALLBACK: u64 = Self::PINNED << 2;
-    /// Flag of a packet's copy: its task must not open the UDP flow without a search.
+    /// Flag of a packet's copy: it gets the mark [`OPEN_ONLY`](super::OPEN_ONLY).
     pub const SEARCH: u64 = Self::PINNED << 3;
     /// Flag of a packet's copy: the frontend has this backend in place of a ring.
     pub const SOLE: u64 = Self::PINNED << 4;

@@ -50,6 +50,7 @@ pub const PREVIOUS_OWNERS_MAC: u8 = 0x02;
 /// Mark: the task takes the packet only for a flow that it has open. What follows from that:
 ///
 /// * A datagram from the ingress node is searched for otherwise.
+/// * A SYN opens a [provisional](super::PROVISIONAL) flow.
 /// * A segment in a daisy chain passes by a task that has the connection as closed.
 /// * At the end of a search, the task opens the flow but does not keep the client. A segment is
 ///   dropped if its connection has closed meanwhile.

@@ -50,7 +50,7 @@ pub struct Segment {
     /// The lowest byte of the number that the client acknowledges, or that would acknowledge the
     /// task's segment. With UDP, a timestamp.
     pub number: u8,
-    /// A request's [`INGRESS_MARKS`].
+    /// A request's [`INGRESS_MARKS`], and [`PROVISIONAL`] if another task may have got this SYN.
     pub marks: u8,
     /// A request's timestamp, if it may change the state.
     pub time: u8,

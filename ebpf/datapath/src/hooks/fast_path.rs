@@ -162,12 +162,12 @@ fn track_request<F: Family, P: Skb, T: Tables>(
         return false;
     }
     if is_known {
-        let segment = Segment { time: stamp(tables.now()), ..segment };
+        let segment = Segment { time: stamp(tables.now()), ..request.marked(segment) };
         let Some(events) = tables.try_advance(key, &mut flow, segment) else { return false };
         track::advanced(key, &flow, events, tables, add);
         return true;
     }
-    flow = new_flow(ip, kind, segment);
+    flow = new_flow(ip, kind, request.marked(segment));
     let is_free = found == Lookup::Missing || found == Lookup::Unsure && kind == Kind::Udp;
     let is_opened = is_free && tables.try_remember(key, &flow);
     if is_opened {

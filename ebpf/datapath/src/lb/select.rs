@@ -157,7 +157,8 @@ pub(crate) fn ring_and_hash<F: Family>(
     (ring, hash::hash(&F::wide(ip.source), port, service))
 }
 
-/// Applies a flow's pin to its slot. One test of the flags spares most packets the lookup.
+/// Applies a flow's pin to its slot, and marks a SYN's if it has moved. One test of the flags
+/// spares most packets both.
 #[inline(always)]
 pub(crate) fn steer<F: Family, T: LbTables>(
     slot: Slot,
@@ -166,16 +167,22 @@ pub(crate) fn steer<F: Family, T: LbTables>(
     is_new: impl FnOnce() -> bool,
     tables: &T,
 ) -> Slot {
-    if !slot.has(Slot::PINNED | if ip.protocol == Protocol::Udp { Slot::MOVED } else { 0 }) {
+    if !slot.has(Slot::PINNED | Slot::MOVED) {
         return slot;
     }
     core::hint::cold_path();
-    let packet = match ip.protocol {
-        Protocol::Tcp if is_new() => Steered::Syn,
-        Protocol::Tcp => Steered::Segment,
-        Protocol::Udp if ip.is_plain => Steered::Datagram,
-        Protocol::Udp => Steered::Fragment,
+    let (slot, packet) = match ip.protocol {
+        // It may be a retransmission, whose first copy has reached the slot's previous owner.
+        Protocol::Tcp if is_new() => {
+            (slot.with((slot.0 & Slot::MOVED) * (Slot::SEARCH / Slot::MOVED)), Steered::Syn)
+        }
+        Protocol::Tcp => (slot, Steered::Segment),
+        Protocol::Udp if ip.is_plain => (slot, Steered::Datagram),
+        Protocol::Udp => (slot, Steered::Fragment),
     };
+    if ip.protocol == Protocol::Tcp && !slot.has(Slot::PINNED) {
+        return slot;
+    }
     tables.steer(slot, (pin_key(ip, service), service), packet)
 }
 

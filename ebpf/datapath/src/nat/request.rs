@@ -12,7 +12,7 @@ use crate::{
     wire::bytes::MacWords,
     wire::ip::{Family, Ip},
     wire::packet::Packet,
-    wire::protocol::{TCP, UDP},
+    wire::protocol::{SYN, TCP, UDP},
 };
 
 impl Request {
@@ -31,6 +31,14 @@ impl Request {
         tables: &T,
     ) -> Segment {
         Segment { marks: self.marks, node: self.ingress, ..client_segment(packet, ip, tables) }
+    }
+
+    /// Its segment, with [`PROVISIONAL`] if that is a SYN which another task may have got before.
+    /// Without a branch, as below.
+    #[inline(always)]
+    pub(crate) const fn marked(&self, segment: Segment) -> Segment {
+        let mark = ((segment.flags / SYN) & self.open_only as u8) * PROVISIONAL;
+        Segment { marks: segment.marks | mark, ..segment }
     }
 
     /// [`PROVISIONAL`] if it is a datagram that a complete search has brought here, else 0; and the

@@ -53,7 +53,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         if searches && tables.any_backend(request.service).is_some_and(Backend::is_sticky) {
             return report_miss((named, false), tables);
         }
-        return take(request.mac(), request, tables);
+        return take(request.mac(), (request, &key), tables);
     }
     let first = if searches { Candidates::EMPTY } else { candidates_of(request, named) };
     let (second, third) = (first.rest(), first.rest().rest());
@@ -79,14 +79,27 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     if !rest.is_empty() && (number != named || !request.is_first_hop()) {
         tables.count(Reason::FlowSecond, add);
     }
-    take(mac_words(&backend.mac), request, tables)
+    take(mac_words(&backend.mac), (request, &key), tables)
 }
 
 /// Has a local task take the packet.
 #[inline(always)]
-fn take<T: Tables>((mac_start, mac_end): MacWords, request: &Request, tables: &T) -> Decision {
+fn take<T: Tables>(
+    (mac_start, mac_end): MacWords,
+    (request, key): (&Request, &FlowKey),
+    tables: &T,
+) -> Decision {
     let (named_by, previous_owners) = (NamedBy::Affinity, [0; PREVIOUS_OWNERS]);
-    tables.hand_over(&Request { mac_start, mac_end, previous_owners, named_by, ..*request });
+    // A search misses the task that has got an earlier SYN, if that keeps no clients any more.
+    let open_only = request.open_only | (!is_udp(key) & !request.is_first_hop());
+    tables.hand_over(&Request {
+        mac_start,
+        mac_end,
+        previous_owners,
+        named_by,
+        open_only,
+        ..*request
+    });
     Ok(leave_to(Stage::Begin))
 }
 

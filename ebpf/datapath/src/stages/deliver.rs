@@ -50,7 +50,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> Decision {
-    let segment = request.segment(packet, ip, tables);
+    let segment = request.marked(request.segment(packet, ip, tables));
     let mut flow = new_flow(ip, kind_of(ip.protocol), segment);
     let mut key = request.key(ip);
     let Some(endpoint) = endpoint_on(request.vni, request.mac(), tables) else {

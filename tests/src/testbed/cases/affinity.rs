@@ -128,9 +128,11 @@ fn clients(it: Opener) -> Vec<Case> {
         at_second(
             it.later("an asked owner keeps its client", SECOND_MAC, [PREVIOUS_BACKEND, 0])
                 .when(had(SECOND, 1)),
-        ),
+        )
+        .provisionally(),
         it.goes_on(it.later("and sends others back", SECOND_MAC, [PREVIOUS_BACKEND, 0]), [0, 0]),
-        it.opens_at(it.later("the ring's task takes what comes back", TASK_MAC, [0, 0]), TASK),
+        it.opens_at(it.later("the ring's task takes what comes back", TASK_MAC, [0, 0]), TASK)
+            .provisionally(),
         it.later("what cannot go back is dropped", SECOND_MAC, [99, 0])
             .is(Verdict::DROP, Reason::FlowUnknown),
     ]

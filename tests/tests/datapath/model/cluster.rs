@@ -11,6 +11,7 @@ use shoal_api::{
     RouteBackend, RouteNode, RouteService,
 };
 use shoal_datapath::abi::{self, ANY_WAY, ANYCAST, ARRIVED, Endpoint, Mac, SERVES};
+use shoal_datapath::lb::pins::Note;
 use shoal_datapath::wire::protocol::UDP;
 use shoal_datapath::wire::protocol::{Protocol, frontend_index};
 use shoal_routing::plan::SEARCHED_FOR;
@@ -268,9 +269,10 @@ impl Cluster {
                 self.cuts.clear();
                 self.hosts.values_mut().for_each(|host| host.suspects.clear());
             }
-            // A note has the number 1, which no backend has here.
+            // A note has a greater number than any backend here.
             Event::LosePins(node) => {
-                self.host(node).world.searches.pins.retain(|_, it| *it % (1 << 19) == 1);
+                let is_note = |entry: u64| entry % (1 << 19) >= Note::SESSION.0.into();
+                self.host(node).world.searches.pins.retain(|_, it| is_note(*it));
             }
         }
         self.plan();

@@ -98,5 +98,6 @@ fn a_session_that_has_returned_stays_with_its_task_when_that_drains() {
 #[test]
 fn the_model_loses_connections_without_the_search() {
     let is_lost = |seed| run(seed, false).is_err_and(|error| error.contains("Connection"));
-    assert!((0..60).any(is_lost));
+    // A sequence ends at its first fault, which is a connection's in one of 25.
+    assert!((0..400).any(is_lost));
 }

@@ -1,6 +1,7 @@
 //! The model's clients, and what their packets must do.
 
 use std::collections::BTreeMap;
+use std::mem::replace;
 use std::net::Ipv4Addr;
 
 use shoal_datapath::wire::protocol::{ACK, RST, SYN};
@@ -14,7 +15,8 @@ use super::Dice;
 use super::cluster::{Cluster, FLOATING, PORT, address_of, mac_of};
 
 /// After each event, a flow of each kind opens for each of these.
-const HANDSHAKES: [Handshake; 3] = [Handshake::Ordinary, Handshake::Slow, Handshake::Lost];
+const HANDSHAKES: [Handshake; 4] =
+    [Handshake::Ordinary, Handshake::Slow, Handshake::Lost, Handshake::Crossed];
 /// Two for each of six nodes and one more, a miss and the delivery.
 const HOPS_MAX: usize = 17;
 
@@ -47,6 +49,8 @@ enum Handshake {
     Slow,
     /// Both SYN-ACKs are lost, and the client retransmits its SYN after the next event.
     Lost,
+    /// The same, but another SYN-ACK crosses that SYN: the client stays with its first task.
+    Crossed,
     /// The retransmitted SYN has left the connection half-open at this task.
     HalfOpenAt(u32),
 }
@@ -110,9 +114,11 @@ impl Network<'_> {
 
     /// Retransmits a connection's SYN. Returns whether a task has responded.
     fn retry(&self, flow: &mut Flow) -> bool {
-        flow.handshake = Handshake::Ordinary;
+        let is_crossed = replace(&mut flow.handshake, Handshake::Ordinary) == Handshake::Crossed;
         let Some(task) = self.send(flow, true) else { return false };
-        if task != flow.task {
+        if task != flow.task && is_crossed {
+            flow.handshake = Handshake::HalfOpenAt(task);
+        } else if task != flow.task {
             (flow.task, flow.handshake) = (task, Handshake::HalfOpenAt(flow.task));
         }
         true
@@ -154,7 +160,9 @@ impl Traffic {
             if flow.kind == Kind::Sticky {
                 (flow.node, flow.port) = (entry(cluster, dice), flow.port + 1);
             }
-            if flow.handshake == Handshake::Lost && !network.retry(&mut flow) {
+            if matches!(flow.handshake, Handshake::Lost | Handshake::Crossed)
+                && !network.retry(&mut flow)
+            {
                 continue;
             }
             // Twice: the first packet may leave a pin for the second.

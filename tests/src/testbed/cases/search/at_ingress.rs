@@ -210,7 +210,7 @@ fn silent_nodes() -> Vec<Case> {
     let skipped = OPENING.opens_at(case("after a second without a response, it is left out"), TASK);
     vec![
         sent("a node has a second to respond", [999, 1], [999, 0]),
-        OPENING.caches(skipped, silent([1_500, 500]), silent([1_500, 500])),
+        OPENING.caches(skipped.provisionally(), silent([1_500, 500]), silent([1_500, 500])),
         sent("it still gets a query each second", [3_000, 1_000], [3_000, 0]),
         sent("a query that was lost long ago is forgotten", [5_000; 2], [0; 2]),
     ]

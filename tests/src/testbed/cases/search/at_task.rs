@@ -123,6 +123,10 @@ fn half_open() -> Vec<Case> {
     let moved = moved.when(having((key, Flow { node: 3, ..slow })));
     let outdated = last("a segment that was found before the reset is dropped", true);
     let reused = REUSED.selected("an earlier connection's note lets no reset pass", false);
+    let reopened = OPENING.selected("also in place of a closed one", true);
+    let reopened = reopened.when(having(state(CLOSED, OPEN)));
+    let unmarked = SEGMENT.selected("the mark of another segment does not", true);
+    let unmarked = unmarked.when(having(state(BEGUN, expecting(8))));
     let unlinked = |world: &mut World| {
         world.backends.values_mut().for_each(|it| it.links = Links::default());
     };
@@ -131,7 +135,11 @@ fn half_open() -> Vec<Case> {
     let midway = SEGMENT.relayed("a daisy chain passes it by", [TASK_MAC, owners.to_mac()]);
     let settles =
         |case: Case| SEGMENT.reaches(case.when(withheld()), TASK).keeps(state(OPEN, CLOSED));
+    let marked = OPENING.selected("a marked SYN opens a provisional flow", true);
     vec![
+        OPENING.opens_at(marked, TASK).provisionally(),
+        OPENING.reaches(reopened, TASK).counts(Reason::FlowNew).keeps(state(REPEATED, OPEN)),
+        SEGMENT.reaches(unmarked, TASK).keeps(state(OPEN, OPEN)),
         SEGMENT.reaches(moved, TASK).counts(Reason::FlowMoved).keeps((key, slow)),
         SEGMENT
             .reaches(last("an open connection takes what was found", true), TASK)
@@ -249,18 +257,23 @@ fn clients() -> Vec<Case> {
     vec![
         OPENING.misses(case("an unknown client is searched for")),
         keeps(OPENING.opens_at(case("a known client stays").when(had(TASK)), TASK), TASK),
-        keeps(OPENING.opens_at(last("after a search, a task keeps the client", false), TASK), TASK),
+        keeps(OPENING.opens_at(last("after a search, a task keeps the client", false), TASK), TASK)
+            .provisionally(),
         OPENING
             .misses(case("a task whose backend is not written yet searches, too").when(unwritten)),
-        OPENING.opens_at(last("and takes a client that nobody has", false).when(unwritten), TASK),
+        OPENING
+            .opens_at(last("and takes a client that nobody has", false).when(unwritten), TASK)
+            .provisionally(),
         OPENING.opens_at(
             OPENING.selected("without affinity it takes any", false).when(unwritten),
             TASK,
         ),
-        OPENING.opens_at(last("a task that stands in does not", true), TASK),
+        OPENING.opens_at(last("a task that stands in does not", true), TASK).provisionally(),
         OPENING.misses(case("a draining task that an older ring selects searches").when(leaves)),
         OPENING.misses(case("also for a client that it had").when(had(TASK)).when(leaves)),
-        OPENING.opens_at(last("and keeps none that nobody has", false).when(leaves), TASK),
+        OPENING
+            .opens_at(last("and keeps none that nobody has", false).when(leaves), TASK)
+            .provisionally(),
         keeps(OPENING.responds(asked("a query finds a client"), Found, SECOND_BACKEND), SECOND),
         OPENING.responds(
             asked("not at a draining task").when(second_leaves),

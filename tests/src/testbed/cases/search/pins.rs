@@ -41,6 +41,8 @@ pub fn cases() -> Vec<Case> {
     let none = Cache::default();
     let spent = Cache { debts: [None, None, Some(8_000_000)], ..none };
     let syn = OPENING.goes(OPENING.in_slot("a SYN removes its pin", Slot::PINNED), THERE, false);
+    let retried = OPENING.in_slot("a SYN in a moved slot is marked", Slot::MOVED);
+    let both = OPENING.in_slot("in a pinned one too", Slot::MOVED | Slot::PINNED);
     let at_xdp =
         Case::new(Hook::IngressXdp, "XDP follows a pin", &SEGMENT.packet([UPLINK_MAC, ROUTER_MAC]));
     let at_xdp = at_xdp.when(link).when(ring(REMOTE_BACKEND, 0, Slot::PINNED));
@@ -64,6 +66,8 @@ pub fn cases() -> Vec<Case> {
         segment(tcp("a pin of another service's task is void"), THERE, [pinned(33, 0); 2]),
         segment(SEGMENT.in_slot("an unmarked slot reads no pin", Slot::MOVED), THERE, [fresh; 2]),
         OPENING.caches(syn, fresh, none),
+        OPENING.caches(OPENING.goes(retried, THERE, true), fresh, fresh),
+        OPENING.caches(OPENING.goes(both, THERE, true), fresh, none),
         SEGMENT.caches(at_xdp.is(Verdict::PASS, Reason::XdpLocal), local, local),
         datagram(udp("a pinned session goes past the ring"), THIRD, true, [fresh; 2]),
         datagram(udp("now and then it visits the ring's task"), THERE, true, [old, renewed])
