@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::CLIENT;
 use shoal_tests::lab::asker::{Asker, TIMEOUT, last_failure};
@@ -193,9 +193,13 @@ fn a_dead_backend_is_avoided_within_two_seconds_and_a_dead_node_within_one() {
             ensure!(began.elapsed() > Duration::from_secs(4), "it is not");
             Ok(())
         });
-        let last = last_failure(&cluster.must(asker.stop()), began).unwrap_or_default();
+        let asks = cluster.must(asker.stop());
+        let last = last_failure(&asks, began).unwrap_or_default();
         println!("{what}: the last request that failed began after {last:.2?}");
-        assert!(last < Duration::from_secs(limit), "{what}: {last:?}");
+        let limit = Duration::from_secs(limit);
+        let late = asks.iter().filter(|ask| ask.sent >= began + limit && ask.outcome.is_err());
+        let late: Vec<_> = late.map(|ask| (ask.sent - began, &ask.outcome)).collect();
+        cluster.must(if last < limit { Ok(()) } else { Err(anyhow!("{what}: {late:.2?}")) });
     };
     outage("nginx killed", 2, &mut || drop(servers.remove(0)));
     servers.push(cluster.must(lab.nginx("n3", 80)));
