@@ -12,6 +12,7 @@ use shoal_tests::lab::background::Background;
 use shoal_tests::lab::floating::FLOATING;
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::lab::{CLIENT, Lab, ROUTER, roots, tasks, wait_for};
+use shoal_tests::real_time;
 
 use crate::plan::{Feature, Host, Service, Step, value};
 use crate::server::{EXTERNAL, EXTERNAL_PORTS};
@@ -67,7 +68,10 @@ impl Cluster {
         let serve = || {
             lab.background(CLIENT, Command::new("/proc/self/exe").arg("--serve").env(EXTERNAL, "1"))
         };
-        let backends = features.contains(&Feature::External).then(serve).transpose()?;
+        // It stands for other machines. At normal priority it would share one scheduler autogroup
+        // with all clients, whereas each task has its own, and starve first.
+        let backends =
+            features.contains(&Feature::External).then(|| real_time::run(serve)).transpose()?;
         Ok(Self {
             _backends: backends.into(),
             lab,
