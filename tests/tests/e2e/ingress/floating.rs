@@ -1,9 +1,12 @@
 //! Floating IPs that one node announces by ARP and NDP.
 
 use std::net::{SocketAddr, TcpListener};
+use std::panic::Location;
 use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::{Result, ensure};
+use aya::maps::{Array, Map, MapData};
+use shoal_datapath::abi::{Config, maps};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::floating::FLOATING;
 use shoal_tests::lab::ping::{ping, ping_with};
@@ -41,6 +44,26 @@ fn await_holder(cluster: &Cluster, gone: &[String]) -> String {
     })
 }
 
+/// Waits until every kernel has the digest of the current routes. A daemon writes it every 100 ms,
+/// and one that dies before that leaves a stale kernel, which cedes its IPs.
+fn await_current_routes(cluster: &Cluster) {
+    let config = |host: &String| -> Result<Config> {
+        let pin = cluster.lab.host_dir(host).join("bpf/maps").join(maps::CONFIG);
+        let map: Array<_, Config> = Map::from_map_data(MapData::from_pin(pin)?)?.try_into()?;
+        Ok(map.get(&0, 0)?)
+    };
+    let configs = || cluster.lab.nodes().iter().map(config).collect::<Result<Vec<_>>>();
+    let before = cluster.must(configs());
+    cluster.wait("all kernels to have the same routes", 20, || {
+        let configs = configs()?;
+        for (now, before) in configs.iter().zip(&before) {
+            ensure!(now.managed_at > before.managed_at, "a daemon has not written its digest");
+            ensure!(now.routes_digest == configs[0].routes_digest, "the digests differ");
+        }
+        Ok(())
+    });
+}
+
 fn pauses_are_below_a_second(cluster: &Cluster, streams: &[Stream]) {
     for stream in streams {
         let pause = cluster.must(stream.longest_pause(DEADLINE));
@@ -50,10 +73,16 @@ fn pauses_are_below_a_second(cluster: &Cluster, streams: &[Stream]) {
 }
 
 /// Checks for three seconds, which is longer than any election, that just these nodes have the IPs.
+#[track_caller]
 fn holders_stay(cluster: &Cluster, holders: &[&str]) {
-    let end = Instant::now() + Duration::from_secs(3);
+    let (end, caller) = (Instant::now() + Duration::from_secs(3), Location::caller());
+    let check = |ip| {
+        let found = cluster.lab.holders(ip)?;
+        ensure!(found == holders, "{caller}: {found:?} have {ip} instead of {holders:?}");
+        Ok(())
+    };
     cluster.wait("the time to be over", 30, || {
-        FLOATING.iter().for_each(|ip| assert_eq!(cluster.lab.holders(*ip).unwrap(), holders));
+        cluster.must(FLOATING.into_iter().try_for_each(check));
         ensure!(Instant::now() >= end, "it is not");
         Ok(())
     });
@@ -89,6 +118,7 @@ fn a_restart_moves_nothing_and_a_drain_or_a_silent_link_loses_no_connection() {
     let (cluster, streams) = streaming("ir", 3);
     let survive = || streams.iter().for_each(|it| _ = cluster.must(it.longest_pause(DEADLINE)));
     let first = await_holder(&cluster, &[]);
+    await_current_routes(&cluster);
     cluster.must(cluster.lab.kill(&first));
     holders_stay(&cluster, &[&first]);
     cluster.must(cluster.lab.start(&first));
