@@ -348,12 +348,16 @@ fn a_running_container_is_connected_with_networks_and_disconnected() {
         .wait("the network to be free", 30, || cluster.lab.shoal("n1", &["network", "rm", "back"]));
 }
 
+/// Opens a host's pinned `CONFIG` map.
+pub fn config_map(cluster: &Cluster, host: &str) -> Result<Array<MapData, Config>> {
+    let pin = cluster.lab.host_dir(host).join("bpf/maps").join(maps::CONFIG);
+    Ok(Map::from_map_data(MapData::from_pin(pin)?)?.try_into()?)
+}
+
 /// Lets a host's pinned maps look like another release's, so that the next daemon replaces them and
 /// all programs.
 pub fn age(cluster: &Cluster, host: &str) -> Result<()> {
-    let pin = cluster.lab.host_dir(host).join("bpf/maps").join(maps::CONFIG);
-    let map = Map::from_map_data(MapData::from_pin(pin)?)?;
-    let mut config: Array<_, Config> = map.try_into()?;
+    let mut config = config_map(cluster, host)?;
     let held = config.get(&0, 0)?;
     Ok(config.set(0, Config { abi: held.abi - 1, ..held }, 0)?)
 }

@@ -5,8 +5,6 @@ use std::panic::Location;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use aya::maps::{Array, Map, MapData};
-use shoal_datapath::abi::{Config, maps};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::floating::FLOATING;
 use shoal_tests::lab::ping::{ping, ping_with};
@@ -15,6 +13,7 @@ use shoal_tests::lab::{CLIENT, SWITCH};
 use shoal_tests::needs_root;
 
 use super::{await_outcome, refused, shoal};
+use crate::docker::config_map;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -47,11 +46,7 @@ fn await_holder(cluster: &Cluster, gone: &[String]) -> String {
 /// Waits until every kernel has the digest of the current routes. A daemon writes it every 100 ms,
 /// and one that dies before that leaves a stale kernel, which cedes its IPs.
 fn await_current_routes(cluster: &Cluster) {
-    let config = |host: &String| -> Result<Config> {
-        let pin = cluster.lab.host_dir(host).join("bpf/maps").join(maps::CONFIG);
-        let map: Array<_, Config> = Map::from_map_data(MapData::from_pin(pin)?)?.try_into()?;
-        Ok(map.get(&0, 0)?)
-    };
+    let config = |host: &String| -> Result<_> { Ok(config_map(cluster, host)?.get(&0, 0)?) };
     let configs = || cluster.lab.nodes().iter().map(config).collect::<Result<Vec<_>>>();
     let before = cluster.must(configs());
     cluster.wait("all kernels to have the same routes", 20, || {
