@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The level of this release.
-pub const LEVEL: u32 = 5;
+pub const LEVEL: u32 = 6;
 
 /// The level from which a node's kernel answers reachability probes.
 const PROBES: u32 = 1;

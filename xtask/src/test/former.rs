@@ -9,8 +9,8 @@ use anyhow::{Context as _, Result};
 use crate::setup::pinned::Compiler;
 use crate::shell::{free, git, root, run, target};
 
-/// The commits that count as released.
-pub const RELEASES: [&str; 3] = ["11ac39a", "96fedba", "96fa67bd"];
+/// The releases from which a rolling upgrade is supported: 0.3.0.
+pub const RELEASES: [&str; 1] = ["325ab480"];
 
 /// The binary of a release. It is built once, by that release's own chore, and kept.
 ///
