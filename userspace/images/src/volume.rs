@@ -28,6 +28,12 @@ const BLOCK: usize = 512;
 /// Name of the global header with the manifest.
 const MANIFEST: &str = "pax_global_header.shoal-volume";
 const MANIFEST_MAX: u64 = 1 << 20;
+/// Prefixes of the labels that a runtime acts on, for example by pruning the volume.
+const RUNTIME_LABELS: [&str; 2] = ["com.docker.volume.", "shoal."];
+
+/// The limit for the keys and values of a volume's labels together. One message lists all volumes
+/// of a node.
+pub const LABELS_MAX_BYTES: usize = 4 << 10;
 
 /// A volume's labels.
 pub type Labels = BTreeMap<String, String>;
@@ -48,6 +54,12 @@ pub enum ImportError {
     /// Its digest is wrong.
     #[error("the archive does not match its checksum: it was corrupted or edited after the export")]
     Checksum,
+    /// It has no files, and no manifest that says that this is right.
+    #[error(
+        "the archive contains no files, so the volume was not changed: check the command that \
+         created the archive"
+    )]
+    Empty,
     /// The disk is too small.
     #[error(
         "not enough disk space: the volume needs {} MiB or more, and {} MiB are available",
@@ -69,12 +81,16 @@ pub enum ImportError {
 
 /// Unpacks a plain, gzip or zstd archive into an empty directory, and reads `input` to its end.
 ///
+/// * `replaces` - the files will take the place of others. An archive of an empty directory, such
+///   as the mount point of a missing disk, is then refused too, unless it is an export.
+///
 /// # Errors
 /// See [`ImportError`]. The directory may then hold a part of the files.
 pub fn unpack(
     mut input: impl Read + Send,
     root: &Path,
     room_bytes: u64,
+    replaces: bool,
 ) -> Result<Labels, ImportError> {
     // A pipe may deliver less than the magic number at first.
     let magic = up_to(&mut input, BLOCK as u64)?;
@@ -88,7 +104,7 @@ pub fn unpack(
     let mut hashing = Hashing::new(head.chain(&mut input));
     let mut archive = Archive::new(&mut hashing);
     let unpacked = tree::volume::unpack(&mut archive, root, &Budget::new(room_bytes));
-    unpacked.map_err(|error| match error {
+    let entries = unpacked.map_err(|error| match error {
         UnpackError::Archive(error) => error.into(),
         UnpackError::TooLarge(_) => {
             ImportError::NoSpace { needed_bytes: room_bytes + 1, room_bytes }
@@ -112,7 +128,28 @@ pub fn unpack(
         }
     }
     Archive::new(input).finish()?;
-    Ok(labels)
+    let is_blank = || root.read_dir().is_ok_and(|mut files| files.next().is_none());
+    if !has_digest && (entries == 0 || (replaces && is_blank())) {
+        return Err(ImportError::Empty);
+    }
+    Ok(portable(labels))
+}
+
+/// The labels that pass from one volume to another. Beyond the limit the longest are left out,
+/// because no label must keep a backup from being restored.
+fn portable(labels: Labels) -> Labels {
+    let mut labels = Vec::from_iter(labels);
+    labels.retain(|(key, _)| !RUNTIME_LABELS.iter().any(|prefix| key.starts_with(prefix)));
+    labels.sort_by_key(|(key, value)| key.len() + value.len());
+    let (count, mut bytes) = (labels.len(), 0);
+    labels.retain(|(key, value)| {
+        bytes += key.len() + value.len();
+        bytes <= LABELS_MAX_BYTES
+    });
+    if labels.len() < count {
+        tracing::warn!(count = count - labels.len(), "left out a volume's labels beyond 4 KiB");
+    }
+    Labels::from_iter(labels)
 }
 
 /// The first bytes of an archive, and the manifest if they hold one.

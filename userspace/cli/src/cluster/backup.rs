@@ -8,6 +8,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use futures::TryStreamExt as _;
 use shoal_api::{BackupRequest, text};
 
 use super::key;
@@ -37,17 +38,24 @@ pub struct Args {
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     // Said before the manager is troubled; renaming looks again.
     ensure!(args.force || !args.file.exists(), already(&args.file));
+    ensure!(
+        !args.key_file.as_deref().is_some_and(|key_file| is_same_file(key_file, &args.file)),
+        "the backup would replace its own key: name another file for it"
+    );
     let known = args.key_file.as_deref().map(read_key).transpose()?.flatten();
     let request = BackupRequest { key: known.clone().unwrap_or_default() };
-    let mut pieces = client.local().await?.backup(request).await?.into_inner();
+    let pieces = client.local().await?.backup(request).await?.into_inner();
     let mut partial = Partial::new(&args.file)?;
+    // The message at the end could land in the backup.
+    ensure!(!partial.is_in_place(), "{} is not a regular file: name one", args.file.display());
     let mut made = String::new();
-    while let Some(piece) = pieces.message().await? {
+    let data = pieces.err_into().map_ok(|piece| {
         if !piece.key.is_empty() {
             made = piece.key;
         }
-        partial.write(&piece.data)?;
-    }
+        piece.data
+    });
+    partial.write_all(data).await?;
     ensure!(!made.is_empty() || known.is_some(), "the daemon's response has no backup key");
     match (&known, &args.key_file) {
         (None, Some(path)) => {
@@ -61,6 +69,11 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     say(&text(&args.file, args.key_file.as_deref(), &made));
     Ok(())
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    one == other
+        || one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|it| it == one))
 }
 
 fn text(file: &Path, key_file: Option<&Path>, key: &str) -> String {

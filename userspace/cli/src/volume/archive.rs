@@ -8,7 +8,6 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use shoal_api::volume_use::VIEW_TIMEOUT;
 use shoal_api::{VolumePiece, VolumeState};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -76,20 +75,8 @@ pub async fn export(client: &Client, args: ExportArgs) -> Result<()> {
     let pieces = download(node, reference(name, inventory.services()), args.force).await?;
     let pieces = if args.quiet { pieces } else { with_progress(pieces) };
     let Some(path) = output else { return write(pieces, io::stdout()).await };
-    // A rename would replace a device or FIFO, or the link /dev/stdout.
-    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
-        let file = File::create(&path).with_context(|| format!("open {}", path.display()))?;
-        return write(pieces, file).await;
-    }
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let mut partial = Partial::new(&path)?;
-    let written = pieces.try_for_each(|piece| std::future::ready(partial.write(&piece.data)));
-    tokio::select! {
-        written = written => written?,
-        _ = interrupt.recv() => bail!("the export was interrupted"),
-        _ = terminate.recv() => bail!("the export was terminated"),
-    }
+    partial.write_all(pieces.map_ok(|piece| piece.data)).await?;
     partial.finish(true)
 }
 

@@ -32,15 +32,17 @@ pub(crate) fn keeps(attribute: &str) -> bool {
     ATTRIBUTES.iter().chain(&["trusted.overlay."]).any(|known| attribute.starts_with(known))
 }
 
-/// Writes all of an archive below `root`, an empty directory.
+/// Writes all of an archive below `root`, an empty directory. Returns the number of its entries.
 pub(crate) fn unpack<R: Read>(
     archive: &mut Archive<R>,
     root: &Path,
     budget: &Budget,
-) -> Result<(), UnpackError> {
+) -> Result<u64, UnpackError> {
     let tree = Tree::new(root, budget, false)?;
     let mut ancestors: Vec<Deferred> = Vec::new();
+    let mut entries = 0;
     while let Some(mut entry) = archive.next()? {
+        entries += 1;
         tree.charge(&entry)?;
         let attributes = std::mem::take(&mut entry.attributes);
         let name = || shown(&entry.path);
@@ -66,7 +68,8 @@ pub(crate) fn unpack<R: Read>(
             ancestors.push(Deferred { path, times: times(&entry), default_acl });
         }
     }
-    ancestors.iter().rev().try_for_each(|directory| directory.apply(&tree))
+    ancestors.iter().rev().try_for_each(|directory| directory.apply(&tree))?;
+    Ok(entries)
 }
 
 /// By name, because a FIFO or device must not be opened.

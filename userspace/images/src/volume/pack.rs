@@ -11,14 +11,15 @@ use std::io::{self, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::sync::Arc;
 
 use rustix::fs::{FileType, SeekFrom, getxattr, listxattr, major, minor, readlinkat, seek};
 use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 use tar::{EntryType, Header};
 
-use super::walk::{Found, Survey, walk};
-use super::{BLOCK, Labels, MANIFEST, Manifest};
+use super::walk::{Found, Name, Survey, walk};
+use super::{BLOCK, Labels, MANIFEST, Manifest, portable};
 use crate::archive::{ATTRIBUTE, Part};
 use crate::digest::Digest;
 use crate::tree::volume::{ATTRIBUTE_MAX, keeps};
@@ -33,7 +34,7 @@ pub struct Packed<W> {
     /// Bytes written of the current block.
     in_block: usize,
     /// The first name of each file that has several, by device and inode.
-    linked: BTreeMap<(u64, u64), Vec<u8>>,
+    linked: BTreeMap<(u64, u64), Arc<Name>>,
 }
 
 /// The records of a pax header.
@@ -50,10 +51,17 @@ pub fn pack<W: Write>(
     survey: &Survey,
     output: W,
 ) -> io::Result<Packed<W>> {
+    pack_with(root, &Manifest { labels: portable(labels), disk_bytes: survey.disk_bytes() }, output)
+}
+
+pub(super) fn pack_with<W: Write>(
+    root: &Path,
+    manifest: &Manifest,
+    output: W,
+) -> io::Result<Packed<W>> {
     let mut packed = Packed { output, hasher: Sha256::new(), in_block: 0, linked: BTreeMap::new() };
     let mut records = Records::default();
-    let manifest = Manifest { labels, disk_bytes: survey.disk_bytes() };
-    records.add("comment", serde_json::to_vec(&manifest)?);
+    records.add("comment", serde_json::to_vec(manifest)?);
     packed.records(EntryType::XGlobalHeader, MANIFEST, &records)?;
     walk(root, |found| packed.entry(found))?;
     Ok(packed)
@@ -115,13 +123,13 @@ impl<W: Write> Packed<W> {
 
     /// With the target, if it is a link.
     fn kind(&mut self, found: &Found<'_>) -> io::Result<(EntryType, Vec<u8>)> {
-        let Found { path, handle, metadata } = found;
+        let Found { name, handle, metadata, .. } = found;
         if !metadata.is_dir() && metadata.nlink() > 1 {
             let inode = (metadata.dev(), metadata.ino());
             if let Some(first) = self.linked.get(&inode) {
-                return Ok((EntryType::Link, first.clone()));
+                return Ok((EntryType::Link, first.path().into_os_string().into_encoded_bytes()));
             }
-            self.linked.insert(inode, path.as_os_str().as_bytes().to_vec());
+            self.linked.insert(inode, Arc::clone(name));
         }
         let kind = match FileType::from_raw_mode(metadata.mode()) {
             FileType::Symlink => {

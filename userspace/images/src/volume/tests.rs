@@ -29,7 +29,7 @@ fn export(dir: &TempDir) -> Vec<u8> {
 }
 
 fn refusal(archive: &[u8], room_bytes: u64) -> ImportError {
-    unpack(archive, tempdir().unwrap().path(), room_bytes).unwrap_err()
+    unpack(archive, tempdir().unwrap().path(), room_bytes, false).unwrap_err()
 }
 
 /// GNU tar's archive of all that a volume keeps.
@@ -64,11 +64,11 @@ fn every_kind_of_file_survives_also_through_gnu_tar() {
     assert!(archive.len() < 1 << 20, "holes take no room");
 
     let copy = tempdir().unwrap();
-    assert_eq!(unpack(&*archive, copy.path(), ROOM).unwrap()["tier"], "a\nb");
+    assert_eq!(unpack(&*archive, copy.path(), ROOM, false).unwrap()["tier"], "a\nb");
     assert!(snapshot(&copy) == expected);
 
     let copy = tempdir().unwrap();
-    unpack(&*zstd::encode_all(&*expected, 1).unwrap(), copy.path(), ROOM).unwrap();
+    unpack(&*zstd::encode_all(&*expected, 1).unwrap(), copy.path(), ROOM, false).unwrap();
     assert!(snapshot(&copy) == expected);
 
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -108,4 +108,59 @@ fn nothing_is_written_outside_of_the_volume() {
     let through_link = sh(&source, "tar -c link link/file; rm link/file");
     refusal(&through_link, ROOM);
     assert_eq!(sh(&outside, "ls"), b"");
+}
+
+#[test]
+fn only_an_export_may_empty_a_volume() {
+    let empty = tempdir().unwrap();
+    let import =
+        |archive: &[u8], replaces| unpack(archive, tempdir().unwrap().path(), ROOM, replaces);
+    for script in ["tar -c mistyped 2>/dev/null || true", "tar -cz -T /dev/null"] {
+        for replaces in [false, true] {
+            assert!(matches!(import(&sh(&empty, script), replaces), Err(ImportError::Empty)));
+        }
+    }
+    let of_directory = sh(&empty, "tar -c .");
+    assert!(matches!(import(&of_directory, true), Err(ImportError::Empty)));
+    import(&of_directory, false).unwrap();
+    import(&export(&empty), true).unwrap();
+}
+
+#[test]
+fn labels_that_a_runtime_acts_on_or_that_are_too_long_are_not_imported() {
+    let long = "x".repeat(LABELS_MAX_BYTES);
+    let kept = [("com.docker.stack.namespace", "app"), ("tier", "db")];
+    let dropped = [("a", &*long), ("com.docker.volume.anonymous", ""), ("shoal.import", "")];
+    let labels = |pairs: &[(&str, &str)]| {
+        Labels::from_iter(pairs.iter().map(|(key, value)| ((*key).into(), (*value).into())))
+    };
+    // An export of 0.3.0 has them all.
+    let manifest = Manifest { labels: labels(&[&kept[..], &dropped].concat()), disk_bytes: 0 };
+    let empty = tempdir().unwrap();
+    let mut archive = Vec::new();
+    pack::pack_with(empty.path(), &manifest, &mut archive).unwrap().finish().unwrap();
+    assert_eq!(unpack(&*archive, empty.path(), ROOM, false).unwrap(), labels(&kept));
+}
+
+#[test]
+fn an_export_needs_no_memory_for_the_whole_path_of_each_name() {
+    const FILES: usize = 5_000;
+    let source = tempdir().unwrap();
+    let deep = source.path().join(vec!["d".repeat(250); 15].join("/"));
+    std::fs::create_dir_all(&deep).unwrap();
+    for number in 0..FILES {
+        let first = deep.join(format!("a{number}"));
+        std::fs::write(&first, "").unwrap();
+        std::fs::hard_link(&first, deep.join(format!("b{number}"))).unwrap();
+    }
+    let peak_kib = || {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<usize>().unwrap()
+    };
+    let before = peak_kib();
+    let survey = Survey::of(source.path()).unwrap();
+    pack(source.path(), Labels::new(), &survey, std::io::sink()).unwrap().finish().unwrap();
+    // A path has almost 4 KiB.
+    assert!(peak_kib() - before < 2 * FILES, "{} KiB", peak_kib() - before);
 }

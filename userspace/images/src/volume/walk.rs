@@ -1,12 +1,14 @@
 //! Visits a volume's files, which a task may be changing: no link is ever followed.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
@@ -24,10 +26,18 @@ pub struct Survey {
     fingerprint: u64,
 }
 
+/// A path that shares its directory's with its siblings: a task can make many names in a deep one.
+pub(super) struct Name {
+    directory: Option<Arc<Name>>,
+    last: OsString,
+}
+
 /// A file of any type.
 pub(super) struct Found<'a> {
     /// Starts with `.`.
     pub(super) path: &'a Path,
+    /// The same, for whoever keeps it.
+    pub(super) name: &'a Arc<Name>,
     /// Opened with `O_PATH`.
     pub(super) handle: File,
     pub(super) metadata: Metadata,
@@ -63,6 +73,13 @@ impl Survey {
     }
 }
 
+impl Name {
+    pub(super) fn path(&self) -> PathBuf {
+        let upwards = std::iter::successors(Some(self), |name| name.directory.as_deref());
+        Vec::from_iter(upwards).iter().rev().map(|name| &name.last).collect()
+    }
+}
+
 impl Found<'_> {
     /// A path to this very file, whatever happens to its name.
     pub(super) fn pinned(&self) -> String {
@@ -75,9 +92,10 @@ pub(super) fn walk(
     root: &Path,
     mut visit: impl FnMut(&Found<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
-    let (root, mut pending) = (File::open(root)?, vec![PathBuf::from(".")]);
+    let (root, mut pending) = (File::open(root)?, vec![Name { directory: None, last: ".".into() }]);
     let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    while let Some(path) = pending.pop() {
+    while let Some(name) = pending.pop().map(Arc::new) {
+        let path = name.path();
         let mut step = || {
             let handle = match open_inside(&root, &path, OFlags::PATH | OFlags::NOFOLLOW, within) {
                 Err(Errno::NOENT) => return Ok(()),
@@ -86,11 +104,12 @@ pub(super) fn walk(
                 }
                 opened => File::from(opened?),
             };
-            let found = Found { path: &path, metadata: handle.metadata()?, handle };
+            let found = Found { path: &path, name: &name, metadata: handle.metadata()?, handle };
             if found.metadata.is_dir() {
                 let names = fs::read_dir(found.pinned())?.map(|it| Ok(it?.file_name()));
                 let names: BTreeSet<_> = names.collect::<io::Result<_>>()?;
-                pending.extend(names.iter().rev().map(|name| path.join(name)));
+                let below = |last| Name { directory: Some(Arc::clone(&name)), last };
+                pending.extend(names.into_iter().rev().map(below));
             }
             if found.metadata.file_type().is_socket() { Ok(()) } else { visit(&found) }
         };

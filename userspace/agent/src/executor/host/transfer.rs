@@ -185,7 +185,7 @@ impl Place {
             let failed = |error| failed("write", &root, &error);
             // Opened first, so that the sync reports every failed write since.
             let disk = File::open(&root).map_err(failed)?;
-            let unpacked = unpack(archive, &root, room_bytes(&root).map_err(failed)?);
+            let unpacked = unpack(archive, &root, room_bytes(&root).map_err(failed)?, replace);
             let labels = unpacked.map_err(|error| VolumeError::Invalid(error.to_string()))?;
             rustix::fs::syncfs(disk).map_err(|errno| failed(errno.into()))?;
             Ok(labels)

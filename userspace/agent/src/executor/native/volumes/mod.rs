@@ -84,6 +84,11 @@ impl Store {
     /// Creates a volume, or returns the one of that name.
     pub(crate) async fn create(&self, wish: CreateVolumeRequest) -> Result<Volume, VolumeError> {
         let CreateVolumeRequest { name, driver, labels, options } = wish;
+        let label_bytes: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if label_bytes > shoal_images::volume::LABELS_MAX_BYTES {
+            let reason = "the labels of a volume must not exceed 4 KiB together: shorten them";
+            return Err(VolumeError::Invalid(reason.into()));
+        }
         let anonymous = name.is_empty();
         let random = || format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
         let name = if anonymous { random() } else { name };
