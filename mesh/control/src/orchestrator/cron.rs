@@ -4,7 +4,9 @@
 //!    time on, so a new leader neither repeats nor misses a run, whatever its clock says.
 //! 2. If several runs have become due, as after an outage, one stands for all of them.
 //! 3. A run that is due while the previous one has tasks is skipped, or queued until they have
-//!    stopped. One run can be queued. With `replace` the previous run is ended for it.
+//!    stopped. One run can be queued. With `replace` the previous run is ended for it. A run is
+//!    never skipped for one that is retrying a task: it is queued. While a run is queued, failed
+//!    tasks are not retried, so a failing run ends, and a task that still works is left alone.
 //! 4. A job whose run is over is *idle*. The orchestrator then starts no task, so that a change of
 //!    the spec or a node that returns does not run the job at the wrong time.
 //! 5. Runs repeat only if the cluster's time is set back by three hours or more.
@@ -15,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{JobStatus, Schedule, ScheduleOverlap, Service, ServiceSpec, TaskState};
+use shoal_api::{JobStatus, Schedule, ScheduleOverlap, Service, ServiceSpec, Task, TaskState};
 
 use super::task::{is_stopped, is_wanted};
 use crate::draft::{Draft, Touched};
@@ -169,20 +171,31 @@ fn look_at(draft: &mut Draft<'_>, id: Id, log: &mut Vec<LogLine>) {
     let is_busy = |job: &JobStatus| {
         !job.idle || store.tasks_of_service(&service.id).any(|task| !is_stopped(store, task))
     };
+    let is_retrying = !job.idle && work(store, service).any(is_retry);
     if let Some(first) = due {
         let last = move_on(&mut job, schedule, first, now);
         if last != first {
             log.push(LogLine::warning(format!("job {name} missed runs: only the last is run now")));
         }
-        if job.queued || (schedule.overlap() == ScheduleOverlap::Skip && is_busy(&job)) {
+        let may_skip = schedule.overlap() == ScheduleOverlap::Skip && !is_retrying;
+        if job.queued || (may_skip && is_busy(&job)) {
             skip(&mut job, last);
             let text = format!("job {name} skips a run: the previous one has not finished");
             log.push(LogLine::warning(text));
         } else {
             job.queued = true;
+            if is_retrying {
+                let text = format!(
+                    "job {name} stops retrying the failed tasks of run {}: the next run is due",
+                    job.iteration
+                );
+                log.push(LogLine::warning(text));
+            }
         }
         job.idle |= schedule.overlap() == ScheduleOverlap::Replace;
     }
+    let is_delayed = |task: &Task| is_retry(task) && task.desired_state() == TaskState::Ready;
+    job.idle |= job.queued && is_retrying && work(store, service).all(is_delayed);
     if job.queued && !is_busy(&job) {
         begin(&mut job, now);
         log.push(LogLine::info(format!("job {name} begins run {}", job.iteration)));
@@ -228,9 +241,18 @@ fn has_begun(store: &Store, service: &Service) -> bool {
     store.tasks_of_service(&service.id).any(|task| task.job_iteration == service.job_iteration())
 }
 
-/// Whether a task of the present run has yet to complete, or to be tried again.
 fn has_work(store: &Store, service: &Service) -> bool {
-    store.tasks_of_service(&service.id).any(|task| {
+    work(store, service).next().is_some()
+}
+
+/// Whether a task replaces one that did not complete. That one may have left the history.
+fn is_retry(task: &Task) -> bool {
+    task.start_after_ns != 0
+}
+
+/// The tasks of the present run that have yet to complete, or to be tried again.
+fn work<'a>(store: &'a Store, service: &'a Service) -> impl Iterator<Item = &'a Task> {
+    store.tasks_of_service(&service.id).map(|task| &**task).filter(|task| {
         task.job_iteration == service.job_iteration()
             && is_wanted(task)
             && task.state() != TaskState::Complete

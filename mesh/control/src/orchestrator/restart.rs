@@ -45,6 +45,10 @@ pub(crate) fn may_restart(
     if is_refused(task) || task.displaced {
         return true;
     }
+    if ended_by_itself(task) && service.job_status.is_some_and(|job| job.queued) {
+        // The next run of a scheduled job is due, and takes the place of further attempts.
+        return false;
+    }
     let policy = service.restart_policy();
     let job = service.mode().is_job();
     match policy.condition() {

@@ -145,6 +145,77 @@ fn a_run_that_has_failed_for_good_is_over() {
     assert_eq!((runs(&bed), busy(&bed).len()), ((2, 0), 1));
 }
 
+/// Fails the tasks that are meant to run now.
+fn fail_all(bed: &mut Bed) {
+    for task in busy(bed).iter().filter(|task| task.desired_state() == TaskState::Complete) {
+        bed.report(task, TaskState::Running);
+        bed.report(task, TaskState::Failed);
+    }
+}
+
+#[test]
+fn a_failing_run_does_not_block_the_next_and_its_failure_stays_visible() {
+    for spec in [job(1, 1), job(3, 2), global_job()] {
+        for overlap in [ScheduleOverlap::Skip, ScheduleOverlap::Queue] {
+            let mut bed = hourly(overlap, spec.clone());
+            jump(&mut bed, HOUR);
+            for run in 1..=3 {
+                for _ in 0..6 {
+                    assert_eq!(runs(&bed), (run, 0));
+                    fail_all(&mut bed);
+                    jump(&mut bed, MINUTE * 10);
+                    assert!(!busy(&bed).is_empty(), "it is retried until the next run is due");
+                }
+                new_leader(&mut bed);
+                // The last attempts, and the first one of a slot that had to wait for them.
+                for _ in 0..2 {
+                    if runs(&bed).0 == run {
+                        fail_all(&mut bed);
+                    }
+                }
+                assert_eq!(runs(&bed), (run + 1, 0));
+                let tasks = bed.all("job");
+                assert!(
+                    tasks
+                        .iter()
+                        .any(|it| it.job_iteration == run && it.state() == TaskState::Failed)
+                );
+                let line = format!("job job stops retrying the failed tasks of run {run}");
+                assert!(bed.log.iter().any(|it| it.starts_with(&line)));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_retry_that_waits_for_its_delay_gives_way_to_the_next_run() {
+    let mut spec = job(1, 1);
+    let delay_ns = Some((HOUR * 5).as_nanos().try_into().unwrap());
+    spec.task.as_mut().unwrap().restart = Some(RestartPolicy { delay_ns, ..<_>::default() });
+    let mut bed = hourly(ScheduleOverlap::Skip, spec);
+    jump(&mut bed, HOUR);
+    fail_all(&mut bed);
+    let retry = busy(&bed).remove(0);
+    jump(&mut bed, HOUR);
+    bed.report(&retry, TaskState::Shutdown);
+    assert_eq!((runs(&bed), busy(&bed).len()), ((2, 0), 1));
+}
+
+#[test]
+fn a_retry_that_still_works_is_not_stopped_for_the_next_run() {
+    let mut bed = hourly(ScheduleOverlap::Skip, job(1, 1));
+    jump(&mut bed, HOUR);
+    fail_all(&mut bed);
+    jump(&mut bed, MINUTE);
+    bed.report(&busy(&bed)[0], TaskState::Running);
+    let working = busy(&bed);
+    jump(&mut bed, HOUR);
+    jump(&mut bed, HOUR);
+    assert_eq!((runs(&bed), busy(&bed)), ((1, 1), working));
+    complete_all(&mut bed);
+    assert_eq!((completed(&bed, 1).len(), runs(&bed)), (1, (2, 1)));
+}
+
 #[test]
 fn a_run_that_overlaps_is_skipped_and_the_user_can_see_it() {
     let mut bed = hourly(ScheduleOverlap::Skip, job(1, 1));
