@@ -2320,6 +2320,9 @@ pub struct Cluster {
     /// The services of releases before 0.3 are bound to their volumes.
     #[prost(bool, tag = "14")]
     pub volumes_migrated: bool,
+    /// The certificate of the last forced recovery, in PEM. Empty if there was none.
+    #[prost(string, tag = "20")]
+    pub recovery_pem: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

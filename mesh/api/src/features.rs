@@ -73,6 +73,8 @@ impl Feature {
     const READY: Self = Self { name: "--ready", level: 5 };
     /// External backends.
     pub const BACKEND: Self = Self { name: "--backend", level: 5 };
+    /// The certificate of a forced recovery, which only managers store.
+    const RECOVERY: Self = Self { name: "a forced recovery", level: 6 };
     /// Named deny lists. Only managers need to know them.
     pub const DENY_LISTS: Self = Self { name: "a named deny list", level: 5 };
     /// A standalone container on networks of both the cluster and its engine. Other workers need

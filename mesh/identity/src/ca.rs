@@ -280,6 +280,22 @@ impl Root {
         chain
     }
 
+    /// Signs a statement in the form of a certificate, and returns its DER. It certifies the root's
+    /// own key, so it gives nobody any rights.
+    pub(crate) fn attest(&self, subject: Name, now: Timestamp, serial: [u8; 16]) -> Vec<u8> {
+        let template = Template {
+            serial,
+            issuer: self.certificate.subject.clone(),
+            issuer_key_id: self.certificate.key_id.clone(),
+            not_before: now,
+            not_after: self.certificate.not_after,
+            subject,
+            public_der: &self.certificate.public_der,
+            usage: Use::Statement,
+        };
+        template.sign(&self.key)
+    }
+
     /// Signs the next root's name and key. The result links the two roots, and is PEM.
     ///
     /// * `serial` - 16 random bytes.

@@ -129,7 +129,7 @@ fn identity(subject: &Name) -> Option<Identity> {
 }
 
 /// The only name of that kind. `None` if there is none, an empty one, or several.
-fn only(subject: &Name, kind: ObjectIdentifier) -> Option<String> {
+pub(crate) fn only(subject: &Name, kind: ObjectIdentifier) -> Option<String> {
     let mut parts = subject.0.iter().flat_map(|part| part.0.iter()).filter(|part| part.oid == kind);
     let part = parts.next()?;
     if parts.next().is_some() {

@@ -38,6 +38,8 @@ pub(crate) enum Use<'a> {
     Authority,
     /// TLS, as client and server, with these DNS names.
     Node { dns: [&'a str; 2] },
+    /// Nothing: its subject is a statement of the issuer.
+    Statement,
 }
 
 /// A certificate before it is signed.
@@ -139,7 +141,8 @@ pub(crate) fn der(thing: &impl Encode) -> Vec<u8> {
     thing.to_der().expect(SMALL)
 }
 
-fn name(parts: &[(ObjectIdentifier, &str)]) -> Name {
+/// A name with these parts.
+pub(crate) fn name(parts: &[(ObjectIdentifier, &str)]) -> Name {
     let part = |(oid, text): &(ObjectIdentifier, &str)| {
         let text = Utf8StringRef::new(text).expect(SMALL);
         let value = Any::encode_from(&text).expect(SMALL);
@@ -172,7 +175,7 @@ fn constraints(usage: &Use<'_>) -> BasicConstraints {
 fn key_usage(usage: &Use<'_>) -> KeyUsage {
     match usage {
         Use::Authority => KeyUsage(KeyUsages::KeyCertSign | KeyUsages::CRLSign),
-        Use::Node { .. } => KeyUsage(KeyUsages::DigitalSignature.into()),
+        Use::Node { .. } | Use::Statement => KeyUsage(KeyUsages::DigitalSignature.into()),
     }
 }
 

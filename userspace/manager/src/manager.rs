@@ -21,7 +21,7 @@ use shoal_api::{
     IssuedCertificate, JoinRequest, JoinResponse, LeaveWrite, ManagerAddress, RenewWrite,
 };
 use shoal_control::{ClockCorrection, Store, cluster_time};
-use shoal_identity::BackupKey;
+use shoal_identity::{BackupKey, Recovery};
 use shoal_loops::{Watchdog, supervise};
 use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -138,7 +138,7 @@ impl Manager {
     }
 
     /// Goes on from the disk as the cluster's only manager, with all that this one has stored,
-    /// committed or not. The other managers become workers; they must not come back as managers.
+    /// committed or not. The other managers become workers, and are superseded as managers.
     ///
     /// * `node` - this manager's own, with the address that it is reached by now.
     ///
@@ -151,9 +151,9 @@ impl Manager {
         force::finish(&config.state_dir)?;
         let identity = Self::own(&config)?;
         let (directory, vault) = (config.state_dir.clone(), config.vault.clone());
-        let addr = config.advertise_addr.clone();
+        let (addr, known) = (config.advertise_addr.clone(), config.credentials.known_epoch());
         let rewrite = move || {
-            force::rewrite(&directory, &vault, &identity, &node, &addr, &mut |_step| Ok(()))
+            force::rewrite(&directory, &vault, &identity, &node, &addr, known, &mut |_step| Ok(()))
         };
         let rewritten = tokio::task::spawn_blocking(rewrite).await;
         let identity = rewritten.map_err(ManagerError::raft)??;
@@ -188,6 +188,9 @@ impl Manager {
         let log = open_log(&state_dir.join(LOG), &vault, &identity).await?;
         let disk = log.trouble();
         let machine = open_machine(&state_dir, &vault, &view, &log)?;
+        if let Some(recovery) = view.store().cluster().and_then(|cluster| Recovery::of(cluster)) {
+            credentials.enter(recovery);
+        }
         let kept_log = log.clone();
         let key_rotation = KeyRotation {
             directory: state_dir.clone(),
@@ -454,7 +457,9 @@ impl Manager {
 
     /// Hands leadership over, writes what is left, and ends.
     pub async fn shutdown(&self) {
-        self.hand_over().await;
+        if self.shared.credentials.superseded_by().is_none() {
+            self.hand_over().await;
+        }
         self.leadership.abort();
         if let Err(failure) = self.shared.raft.shutdown().await {
             warn!(%failure, "Raft did not shut down cleanly");

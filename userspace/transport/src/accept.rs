@@ -25,6 +25,7 @@ use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
 use crate::credentials::Credentials;
+use crate::epochs;
 use crate::handshake_limit::{Limiter, Limits, Slot};
 use crate::handshakes::Handshakes;
 use crate::worker_connections::{Counted, WorkerConnections};
@@ -105,9 +106,10 @@ impl Peer {
 /// port; connections that were yielded go on.
 #[must_use]
 pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
-    let credentials = credentials.clone();
+    let own = credentials.clone();
     Accepting {
-        handshakes: Handshakes::new(listener, move || Arc::clone(&credentials.held().server)),
+        credentials: credentials.clone(),
+        handshakes: Handshakes::new(listener, move || Arc::clone(&own.held().server)),
         strangers: Strangers { limiter: Limiter::new(STRANGERS), stay: UNAUTHENTICATED_TIMEOUT },
         workers: WorkerConnections::default(),
     }
@@ -116,6 +118,7 @@ pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
 /// See [`accept`].
 #[derive(Debug)]
 pub struct Accepting {
+    credentials: Credentials,
     handshakes: Handshakes,
     strangers: Strangers,
     workers: WorkerConnections,
@@ -155,7 +158,7 @@ impl futures::Stream for Accepting {
 
 /// Finds out who has connected; `None` when there is no room for it.
 fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) -> Option<Incoming> {
-    let Accepting { strangers, workers, .. } = port;
+    let Accepting { credentials, strangers, workers, .. } = port;
     let chain = tls.get_ref().1.peer_certificates().map(<[_]>::to_vec);
     let own = chain.as_ref().and_then(|chain| chain.first());
     let certificate = match own.map(|der| Certificate::from_der(der)).transpose() {
@@ -165,6 +168,11 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
             return None;
         }
     };
+    if let Some((certificate, chain)) = certificate.as_ref().zip(chain.as_ref()) {
+        hear_of_recovery(credentials, certificate, chain);
+    }
+    let epoch = credentials.own_epoch();
+    credentials.held().epochs.check(epoch).ok()?;
     let stay = match &certificate {
         Some(certificate) if !is_over(certificate, UnixTime::now()) => None,
         _ => Some(Stay {
@@ -188,8 +196,21 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
         tls,
         peer: Peer { identity, certificate, addr, shown },
         stay,
+        credentials: credentials.clone(),
+        epoch,
         _counted: counted.flatten(),
     })
+}
+
+/// Believes the recovery that a client shows if a root has signed it. A cluster with an external CA
+/// cannot sign, so a manager's word counts, too. A worker's never does.
+fn hear_of_recovery(credentials: &Credentials, client: &Certificate, chain: &[CertificateDer<'_>]) {
+    let news = epochs::shown(chain).filter(|it| it.epoch > credentials.known_epoch());
+    let Some(recovery) = news else { return };
+    let is_manager = client.identity.role == NodeRole::Manager && !is_over(client, UnixTime::now());
+    if is_manager || recovery.is_signed_by(&credentials.roots_pem()) {
+        credentials.learn(recovery);
+    }
 }
 
 fn is_over(certificate: &Certificate, now: UnixTime) -> bool {
@@ -203,6 +224,9 @@ pub struct Incoming {
     peer: Peer,
     /// A stranger's time is limited.
     stay: Option<Stay>,
+    credentials: Credentials,
+    /// Of this manager, when it took the connection.
+    epoch: u64,
     _counted: Option<Counted>,
 }
 
@@ -247,6 +271,7 @@ impl AsyncRead for Incoming {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        this.credentials.held().epochs.check(this.epoch)?;
         let Some(stay) = &mut this.stay else {
             return Pin::new(&mut this.tls).poll_read(cx, buf);
         };

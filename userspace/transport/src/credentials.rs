@@ -13,9 +13,10 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore, ServerConfig};
-use shoal_identity::{Certificate, Identity, Key};
+use shoal_identity::{Certificate, Identity, Key, Recovery};
 use tokio::sync::watch;
 
+use crate::epochs::{self, Epochs};
 use crate::verify::{self, CredentialsError, Managers, Members};
 
 /// A node's certificate and key, and the roots it trusts.
@@ -34,6 +35,7 @@ pub(crate) struct CurrentCredentials {
     certificate: Certificate,
     issuer_digest: String,
     roots_pem: String,
+    pub(crate) epochs: Epochs,
     pub(crate) own: Arc<CertifiedKey>,
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) client: Arc<ClientConfig>,
@@ -42,7 +44,8 @@ pub(crate) struct CurrentCredentials {
 }
 
 impl Credentials {
-    /// * `chain_pem` - the node's certificate, then what stands between it and a root.
+    /// * `chain_pem` - the node's certificate, then what stands between it and a root, then
+    ///   the issuing manager's [`Recovery`] if it has one.
     /// * `key` - the certificate's.
     /// * `roots_pem` - every root to trust.
     ///
@@ -51,7 +54,8 @@ impl Credentials {
     /// # Errors
     /// When one of them cannot be read, or the key is not the certificate's.
     pub fn new(chain_pem: &str, key: &Key, roots_pem: &str) -> Result<Self, CredentialsError> {
-        let held = CurrentCredentials::new(own(chain_pem, key)?, roots_pem)?;
+        let epochs = Epochs::default().enter(Recovery::from_pem(chain_pem));
+        let held = CurrentCredentials::new(own(chain_pem, key)?, roots_pem, epochs)?;
         Ok(Self(Arc::new(Inner {
             held: ArcSwap::from_pointee(held),
             writing: Mutex::default(),
@@ -70,7 +74,9 @@ impl Credentials {
         key: &Key,
         roots_pem: &str,
     ) -> Result<(), CredentialsError> {
-        let held = CurrentCredentials::new(own(chain_pem, key)?, roots_pem)?;
+        let _writing = self.0.writing.lock();
+        let epochs = self.held().epochs.clone().enter(Recovery::from_pem(chain_pem));
+        let held = CurrentCredentials::new(own(chain_pem, key)?, roots_pem, epochs)?;
         let (expected, found) = (self.identity(), &held.certificate.identity);
         if (&expected.node_id, &expected.cluster_id) != (&found.node_id, &found.cluster_id) {
             let name = |of: &Identity| format!("{}/{}", of.node_id, of.cluster_id);
@@ -79,7 +85,6 @@ impl Credentials {
                 found: name(found),
             });
         }
-        let _writing = self.0.writing.lock();
         self.put(held);
         Ok(())
     }
@@ -90,9 +95,56 @@ impl Credentials {
     /// When they cannot be read; those so far stay then.
     pub fn trust(&self, roots_pem: &str) -> Result<(), CredentialsError> {
         let _writing = self.0.writing.lock();
-        let own = Arc::clone(&self.held().own);
-        self.put(CurrentCredentials::new(own, roots_pem)?);
+        let held = self.held();
+        self.put(CurrentCredentials::new(Arc::clone(&held.own), roots_pem, held.epochs.clone())?);
         Ok(())
+    }
+
+    /// Takes note of a recovery from a trusted source. An older one than the known one is ignored.
+    pub fn learn(&self, recovery: Recovery) {
+        if recovery.epoch > self.known_epoch() {
+            self.change_epochs(recovery, Epochs::learn);
+        }
+    }
+
+    /// Declares that this node's manager descends from a recovery.
+    pub fn enter(&self, recovery: Recovery) {
+        if recovery.epoch > self.own_epoch() {
+            self.change_epochs(recovery, Epochs::enter);
+        }
+    }
+
+    /// The newest forced recovery that this node knows of. It follows no manager from before it.
+    #[must_use]
+    pub fn recovery(&self) -> Option<Recovery> {
+        self.held().epochs.known.clone()
+    }
+
+    /// The epoch of [`recovery`](Self::recovery), or 0.
+    #[must_use]
+    pub fn known_epoch(&self) -> u64 {
+        epochs::epoch(self.held().epochs.known.as_ref())
+    }
+
+    /// The recovery after which a manager on this node must not serve any more.
+    #[must_use]
+    pub fn superseded_by(&self) -> Option<Recovery> {
+        let epochs = &self.held().epochs;
+        epochs.superseding(epochs::epoch(epochs.own.as_ref())).cloned()
+    }
+
+    pub(crate) fn own_epoch(&self) -> u64 {
+        epochs::epoch(self.held().epochs.own.as_ref())
+    }
+
+    fn change_epochs(&self, recovery: Recovery, change: fn(Epochs, Option<Recovery>) -> Epochs) {
+        let _writing = self.0.writing.lock();
+        let held = self.held();
+        if recovery.cluster_id == held.certificate.identity.cluster_id {
+            let epochs = change(held.epochs.clone(), Some(recovery));
+            let new = CurrentCredentials::new(Arc::clone(&held.own), &held.roots_pem, epochs);
+            self.put(new.expect("the certificate and the roots were accepted before"));
+        }
     }
 
     /// Who this node is.
@@ -120,7 +172,7 @@ impl Credentials {
         self.held().issuer_digest.clone()
     }
 
-    /// Counts up with each replacement of the certificate or the roots.
+    /// Counts up with each replacement of the certificate or the roots, and each new recovery.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes.subscribe()
@@ -150,32 +202,41 @@ impl fmt::Debug for Credentials {
 }
 
 impl CurrentCredentials {
-    fn new(own: Arc<CertifiedKey>, roots_pem: &str) -> Result<Self, CredentialsError> {
+    fn new(
+        own: Arc<CertifiedKey>,
+        roots_pem: &str,
+        epochs: Epochs,
+    ) -> Result<Self, CredentialsError> {
         let certificate = Certificate::from_der(&own.cert[0])
             .map_err(|error| CredentialsError::Certificate { reason: error.to_string() })?;
         let (roots, ders) = roots(roots_pem)?;
         let cluster_id = &certificate.identity.cluster_id;
 
+        let showing = |mut chain: Vec<CertificateDer<'static>>, recovery: &Option<Recovery>| {
+            chain.extend(recovery.iter().map(|recovery| recovery.der.clone().into()));
+            Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, Arc::clone(&own.key))))
+        };
+
         let managers = Managers::new(Arc::clone(&roots), cluster_id.clone())?;
         let mut client = verify::client()
             .with_custom_certificate_verifier(Arc::new(managers))
-            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&own))));
+            .with_client_cert_resolver(showing(own.cert.clone(), &epochs.known));
         verify::tune_client(&mut client);
 
         // A stranger knows the digest of a root, and finds the root itself here.
         let mut shown = own.cert.clone();
         shown.extend(ders.iter().filter(|der| !own.cert.contains(der)).cloned());
-        let shown = Arc::new(CertifiedKey::new(shown, Arc::clone(&own.key)));
         let members = Arc::new(Members::new(Arc::clone(&roots), cluster_id.clone())?);
         let mut server = verify::server()
             .with_client_cert_verifier(Arc::clone(&members) as Arc<dyn ClientCertVerifier>)
-            .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+            .with_cert_resolver(showing(shown, &epochs.own));
         verify::tune_server(&mut server);
 
         Ok(Self {
             issuer_digest: issuer(&certificate, &ders),
             certificate,
             roots_pem: roots_pem.to_owned(),
+            epochs,
             own,
             roots,
             client: Arc::new(client),
@@ -203,7 +264,8 @@ fn issuer(certificate: &Certificate, roots: &[CertificateDer<'_>]) -> String {
 /// The node's own certificate with its key.
 fn own(chain_pem: &str, key: &Key) -> Result<Arc<CertifiedKey>, CredentialsError> {
     let error = |reason: String| CredentialsError::Certificate { reason };
-    let chain = certificates(chain_pem).map_err(error)?;
+    let mut chain = certificates(chain_pem).map_err(error)?;
+    chain.retain(|der| Recovery::from_der(der).is_none());
     let der = PrivatePkcs8KeyDer::from(key.to_pkcs8_der().to_vec());
     let own = CertifiedKey::from_der(chain, PrivateKeyDer::Pkcs8(der), verify::provider());
     own.map(Arc::new).map_err(|problem| match problem {

@@ -17,6 +17,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::credentials::{Credentials, roots};
+use crate::epochs;
 use crate::error::DialError;
 use crate::stream::Stream;
 use crate::verify::{self, ALPN, CredentialsError, Pinned};
@@ -257,7 +258,19 @@ impl Dialer {
             let reason = "it does not support HTTP/2".into();
             return Err(DialError::NotShoal { addr: self.addr.clone(), reason });
         }
-        Stream::opened(tls).await.map_err(failed)
+        let Trust::Member(credentials) = &self.trust else {
+            return Stream::opened(tls).await.map_err(failed);
+        };
+        // A manager's word needs no signature.
+        let recovery = tls.get_ref().1.peer_certificates().and_then(epochs::shown);
+        let epoch = epochs::epoch(recovery.as_ref());
+        recovery.into_iter().for_each(|recovery| credentials.learn(recovery));
+        // Also with a superseded manager: it learns of the recovery from our chain.
+        let opened = Stream::opened(tls).await;
+        if epoch < credentials.known_epoch() {
+            return Err(DialError::Superseded { addr: self.addr.clone() });
+        }
+        Ok(opened.map_err(failed)?.within_epoch(credentials, epoch))
     }
 }
 

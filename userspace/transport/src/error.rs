@@ -76,6 +76,15 @@ pub enum DialError {
         /// As given.
         addr: String,
     },
+    /// It was a manager before a forced recovery that this node knows of.
+    #[error(
+        "{addr} is a manager from before the cluster's last forced recovery: if it should lead, \
+         run \"shoal init --force-new-cluster\" there"
+    )]
+    Superseded {
+        /// As given.
+        addr: String,
+    },
     /// It does not want our certificate.
     #[error("{addr} refuses this node's certificate: {reason}")]
     Refused {

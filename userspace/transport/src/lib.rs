@@ -8,12 +8,16 @@
 //! whether its certificate still holds. What a peer may do is decided by the services.
 //! [`Handshakes`] alone serves a port that has other certificates.
 //!
+//! A manager that a forced recovery has superseded is cut off here, in both directions
+//! ([`Credentials::superseded_by`]).
+//!
 //! There is no session resumption: each connection presents its certificate anew. Nothing here
 //! keeps a certificate on disk, asks for a new one, or knows who was removed from the cluster.
 
 mod accept;
 mod credentials;
 mod dial;
+mod epochs;
 mod error;
 mod handshake_limit;
 mod handshakes;

@@ -12,6 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use crate::credentials::Credentials;
+
 /// Room for the first bytes; a server's settings are a few dozen.
 const HEAD_BYTES: usize = 256;
 
@@ -23,12 +25,14 @@ pub struct Stream {
     head: Vec<u8>,
     /// How much of `head` was handed on.
     taken: usize,
+    /// A member's credentials, and the epoch of the manager at the other end.
+    manager: Option<(Credentials, u64)>,
 }
 
 impl Stream {
     /// For a server that does not speak first.
     pub(crate) fn new(tls: TlsStream<TcpStream>) -> Self {
-        Self { tls, head: Vec::new(), taken: 0 }
+        Self { tls, head: Vec::new(), taken: 0, manager: None }
     }
 
     /// Waits for the server's first bytes.
@@ -39,7 +43,12 @@ impl Stream {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         head.truncate(read);
-        Ok(Self { tls, head, taken: 0 })
+        Ok(Self { tls, head, taken: 0, manager: None })
+    }
+
+    /// Ends the connection when the node learns of a recovery after this epoch.
+    pub(crate) fn within_epoch(self, credentials: &Credentials, epoch: u64) -> Self {
+        Self { manager: Some((credentials.clone(), epoch)), ..self }
     }
 }
 
@@ -49,6 +58,9 @@ impl AsyncRead for Stream {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if let Some((credentials, epoch)) = &self.manager {
+            credentials.held().epochs.check(*epoch)?;
+        }
         let left = &self.head[self.taken..];
         if left.is_empty() {
             return Pin::new(&mut self.tls).poll_read(cx, buf);

@@ -52,7 +52,9 @@ impl ManagerLevel for DenyList {
 
 impl ManagerLevel for Cluster {
     fn manager_level(&self) -> u32 {
-        highest(self.spec.as_ref().and_then(|it| Feature::of_cluster(&ClusterSpec::default(), it)))
+        let set =
+            self.spec.as_ref().and_then(|it| Feature::of_cluster(&ClusterSpec::default(), it));
+        highest(set.into_iter().chain(used([(Feature::RECOVERY, !self.recovery_pem.is_empty())])))
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) struct Managers {
     turn: usize,
     /// Named as the leader by another.
     leader: Option<String>,
+    /// Where the cluster was last recovered by force; tried last.
+    pub(crate) recovered: Option<String>,
 }
 
 /// The file.
@@ -58,7 +60,7 @@ impl Managers {
         if is_new {
             kept.given = given;
         }
-        let managers = Self { file, kept, turn: 0, leader: None };
+        let managers = Self { file, kept, turn: 0, leader: None, recovered: None };
         if is_new {
             managers.keep();
         }
@@ -106,6 +108,7 @@ impl Managers {
             return vec![leader];
         }
         let mut all = self.all();
+        all.extend(self.recovered.clone().filter(|addr| !all.contains(addr)));
         let known = all.iter().take_while(|addr| self.kept.known.contains(addr)).count();
         all[..known].rotate_left(self.turn % known.max(1));
         self.turn = self.turn.wrapping_add(1);

@@ -112,7 +112,15 @@ impl Session {
         let mut dead: Option<(String, Instant)> = None;
         // Those that responded and gave no session. The nearest manager may be one that is cut off.
         let mut tried = Vec::new();
+        let mut epoch = 0;
         loop {
+            if let Some(recovery) = self.credentials.recovery().filter(|it| it.epoch > epoch) {
+                epoch = recovery.epoch;
+                // What the superseded managers said is void, and they may be all that are known.
+                self.notifications.standing.send_replace(None);
+                let is_own = recovery.node_id == self.request.node_id;
+                self.managers.recovered = (!is_own).then_some(recovery.addr);
+            }
             let addrs = self.managers.next(&tried);
             if addrs.iter().any(|addr| tried.contains(addr)) && addrs.len() > 1 {
                 tried.clear();

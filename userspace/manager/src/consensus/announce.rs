@@ -93,6 +93,11 @@ impl Announcer {
     /// Whether the others should hear from this manager: it follows nobody, nobody follows it, or
     /// the leader has another address of it.
     fn is_lonely(&self, now: &RaftMetrics<TypeConfig>) -> bool {
+        // After a restore the store still names the old managers. A mere rehearsal on another host
+        // must not reach them, because they would stop.
+        if now.membership_config.membership().nodes().map(|(id, _)| *id).eq([now.id]) {
+            return false;
+        }
         match now.state {
             ServerState::Leader => !leader::has_quorum(now),
             ServerState::Shutdown => false,

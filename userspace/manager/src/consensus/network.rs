@@ -109,6 +109,10 @@ impl Connection {
 
     /// A message for this peer and no other.
     fn message<T: Serialize>(&self, value: &T) -> io::Result<RaftMessage> {
+        // The peer may be of the new epoch, and even have the Raft id of a former member.
+        if self.network.credentials.superseded_by().is_some() {
+            return Err(io::Error::other("this manager is superseded by a forced recovery"));
+        }
         let cluster_id = self.network.view.cluster_id().unwrap_or_default();
         Ok(RaftMessage { to: self.target, cluster_id, ..to_message(value)? })
     }

@@ -192,7 +192,10 @@ async fn sign(
     };
     let role = node.certificate.as_ref().map(shoal_api::NodeCertificate::role).unwrap_or_default();
     let identity = Identity { node_id, role, cluster_id: cluster.id.clone() };
-    issue(shared, cluster, request, &identity).await
+    let mut issued = issue(shared, cluster, request, &identity).await?;
+    // A new manager must know its epoch before it has any state.
+    issued.chain_pem.push_str(&cluster.recovery_pem);
+    Ok(issued)
 }
 
 /// How long a certificate lives that a manager gives itself.

@@ -3,7 +3,8 @@
 //! All that this manager has stored is applied, also what was not known to be committed: it may
 //! have been, and then it was acknowledged. The result is one snapshot with a membership of this
 //! manager alone, under a Raft id that nobody had, and an empty log. Who is a manager in the store
-//! follows when it leads (`shoal_control::Input::ForceNew`).
+//! follows when it leads (`shoal_control::Input::ForceNew`). The snapshot already has the
+//! [`Recovery`], so every manager that ever joins this one knows which epoch its state belongs to.
 //!
 //! New files are written beside the old ones, then a marker says that they count; a crash before it
 //! leaves all as it was, one after it is made good by [`finish`] at the next start.
@@ -13,8 +14,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use openraft::EntryPayload;
-use shoal_api::JoinRequest;
+use shoal_api::{Batch, Cluster, JoinRequest};
 use shoal_control::Store;
+use shoal_identity::Recovery;
 use tracing::{info, warn};
 
 use crate::consensus::types::Identity;
@@ -39,6 +41,7 @@ pub type Steps<'a> = &'a mut dyn FnMut(&'static str) -> io::Result<()>;
 ///
 /// * `node` - this manager's own.
 /// * `addr` - `host:port` that it is reached by.
+/// * `known_epoch` - of the newest recovery that its node has heard of.
 ///
 /// # Errors
 /// The state is damaged, or never held the cluster; the disk refused.
@@ -48,10 +51,12 @@ pub fn rewrite(
     old: &Identity,
     node: &JoinRequest,
     addr: &str,
+    known_epoch: u64,
     steps: Steps<'_>,
 ) -> Result<Identity, ManagerError> {
     let failed = |e: io::Error| ManagerError::io("write", directory, e);
-    let state = read(directory, vault, old)?;
+    let mut state = read(directory, vault, old)?;
+    declare(&mut state, &old.node_id, addr, known_epoch)?;
     let members = state.store.nodes().filter_map(|node| node.manager.as_ref());
     let given = members.map(|manager| manager.raft_id).chain(state.members).chain([old.raft_id]);
     let cursor = state.store.cluster().and_then(|cluster| cluster.last.as_ref());
@@ -92,6 +97,23 @@ pub fn rewrite(
     );
     finish_with(directory, steps)?;
     Ok(new)
+}
+
+/// Stores a recovery that supersedes all that this manager knows of.
+fn declare(
+    state: &mut State,
+    node_id: &str,
+    addr: &str,
+    known_epoch: u64,
+) -> Result<(), ManagerError> {
+    let cluster = Cluster::clone(state.store.cluster().expect("a state without one is refused"));
+    let (now, seed) = (crate::platform::wall(), rand::random());
+    let recovery_pem = Recovery::declare(&cluster, node_id, addr, known_epoch, now, &seed).pem();
+    // Only a leader moves the cluster's time.
+    let now_ns = cluster.meta.map_or(0, |meta| meta.updated_at_ns);
+    let changes = vec![Cluster { recovery_pem, ..cluster }.put()];
+    let batch = Batch { changes, now_ns, ..Batch::default() };
+    state.store.take_in(state.last.index, batch).map(drop).map_err(ManagerError::raft)
 }
 
 /// Ends what a crash broke off: the new files take their places if they count, and go if not.

@@ -10,16 +10,18 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use shoal_identity::{Certificate, Key};
+use shoal_identity::{Certificate, Key, Recovery};
 use shoal_manager::{Vault, VaultError};
 use zeroize::Zeroizing;
 
 use super::state::{self, StateError};
 
-const DIRECTORY: &str = "certificates";
+/// Name of the directory.
+pub const DIRECTORY: &str = "certificates";
 const KEY: &str = "node.key";
 const CHAIN: &str = "node.pem";
 const ROOTS: &str = "roots.pem";
+const RECOVERY: &str = "recovery.pem";
 /// Begins a key that is not sealed.
 const PEM: &[u8] = b"-----BEGIN";
 const END: &str = "-----END PRIVATE KEY-----";
@@ -130,6 +132,26 @@ impl Certificates {
     /// The disk refuses.
     pub fn save_roots(&self, roots_pem: &str) -> Result<(), CertificateError> {
         Ok(state::replace(&self.path(ROOTS), roots_pem.as_bytes())?)
+    }
+
+    /// Keeps the newest forced recovery that this node knows of.
+    ///
+    /// # Errors
+    /// The disk refuses.
+    pub fn save_recovery(&self, recovery: &Recovery) -> Result<(), CertificateError> {
+        Ok(state::replace(&self.path(RECOVERY), recovery.pem().as_bytes())?)
+    }
+
+    /// The recovery that was kept, if any.
+    ///
+    /// # Errors
+    /// Its file is damaged.
+    pub fn load_recovery(&self) -> Result<Option<Recovery>, CertificateError> {
+        if !self.path(RECOVERY).exists() {
+            return Ok(None);
+        }
+        let recovery = Recovery::from_pem(&self.read(RECOVERY)?);
+        recovery.map(Some).ok_or_else(|| self.damaged(RECOVERY, "is corrupt".into()))
     }
 
     /// What was kept.

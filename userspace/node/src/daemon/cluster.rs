@@ -9,6 +9,7 @@ mod address_change;
 mod addresses;
 mod backups;
 mod cert_renewal;
+mod fencing;
 mod init;
 mod joining;
 mod leaving;
@@ -110,6 +111,8 @@ pub struct MembershipView {
 #[derive(Default)]
 struct Running {
     manager: Option<Serving>,
+    /// The keys of a manager that a forced recovery has stopped.
+    fenced: Option<Vault>,
     agent: Option<Agent>,
     /// Keep the certificate and the role, or go on joining.
     watchers: Vec<JoinHandle<()>>,
@@ -260,7 +263,7 @@ impl Cluster {
                 let _ = watcher.await;
             }
         }
-        let Running { manager, agent, watchers: _ } =
+        let Running { manager, agent, fenced: _, watchers: _ } =
             std::mem::take(&mut *self.0.running.lock().await);
         {
             let mut seen = self.seen();

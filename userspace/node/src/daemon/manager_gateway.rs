@@ -34,6 +34,8 @@ pub enum Behind {
     Worker,
     /// It is a manager that waits for its unlock key.
     Locked,
+    /// It was a manager before a forced recovery; this says what happened and what to do.
+    Fenced(String),
     /// It is a manager, with these routes.
     Manager(Routes),
 }
@@ -71,6 +73,7 @@ impl Behind {
                  cluster state. Please run this command on a manager node or promote the current \
                  node to a manager."
             }
+            Self::Fenced(notice) => notice,
             Self::Locked => return ErrorReason::Locked.error(LOCKED).into(),
             Self::Manager(_) => {
                 return Status::failed_precondition(

@@ -191,6 +191,7 @@ fn is_hopeless(error: &DialError) -> bool {
         | DialError::Clock { .. }
         | DialError::Foreign { .. }
         | DialError::NotManager { .. }
+        | DialError::Superseded { .. }
         | DialError::Refused { .. } => true,
     }
 }

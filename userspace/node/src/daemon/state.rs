@@ -313,7 +313,10 @@ impl StateDir {
 
 /// What a membership leaves in the state directory: beside the record certificates, a manager's
 /// state, the managers that the agent knows.
-const MEMBERS: [&str; 3] = ["certificates", "raft", "managers.json"];
+const MEMBERS: [&str; 4] = ["certificates", "raft", "managers.json", SUPERSEDED];
+
+/// The directory with the state that this node had as a manager before a forced recovery.
+pub const SUPERSEDED: &str = "superseded";
 
 /// Writes a file at once and for nobody else to read: a crash leaves the old or the new one.
 ///

@@ -1,5 +1,6 @@
 //! A cluster that comes back: from one manager of two, and from a backup.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -54,6 +55,93 @@ fn one_manager_goes_on_by_force_when_the_other_is_lost() {
     assert!(token.starts_with("SWMTKN-1-"));
 }
 
+/// Forces a recovery on `n1`, and waits until `n2` has it on its disk.
+fn recover_with_witness(hosts: &Hosts) {
+    hosts.ok("n1", &["init", "--force-new-cluster"]);
+    let kept = hosts.state("n2").join("certificates/recovery.pem");
+    until("n2 knows of the recovery", || kept.exists().then_some(()));
+}
+
+fn running_tasks(hosts: &Hosts) -> BTreeSet<String> {
+    hosts.lab.tasks().into_iter().map(|task| task.id).collect()
+}
+
+#[test]
+fn a_majority_of_old_managers_that_returns_becomes_workers_and_keeps_its_state() {
+    needs_root!();
+    let hosts = Hosts::managers();
+    hosts.serve_web("3");
+    let tasks = running_tasks(&hosts);
+    // The others are a working cluster when they learn of the recovery.
+    hosts.lab.cut("n1").unwrap();
+    let create = ["network", "create", "only-with-the-majority"];
+    until("the majority writes", || {
+        let said = hosts.shoal("n2", &create);
+        (said.status.success() || String::from_utf8(said.stderr).unwrap().contains("already"))
+            .then_some(())
+    });
+    hosts.ok("n1", &["init", "--force-new-cluster"]);
+    hosts.lab.heal("n1").unwrap();
+    hosts.until_ready(3);
+    for host in ["n2", "n3"] {
+        until("it is a worker", || {
+            let said = String::from_utf8(hosts.shoal(host, &["node", "ls"]).stderr).unwrap();
+            (said.contains("Worker nodes can't be used") && hosts.is(host, "active")).then_some(())
+        });
+    }
+    assert!(!hosts.ok("n1", &["network", "ls"]).contains("only-with-the-majority"));
+    assert!(running_tasks(&hosts).is_superset(&tasks));
+    hosts.ok("n1", &["node", "promote", "n3"]);
+    hosts.until_managers("n3", 2);
+
+    // The way back that the manual describes.
+    for host in ["n1", "n2", "n3"] {
+        hosts.stop(host, Signal::SIGKILL);
+    }
+    let state = hosts.state("n2");
+    hosts.sh("n2", &format!("cd {} && rm -r certificates && mv superseded/* .", state.display()));
+    hosts.start("n2");
+    hosts.ok("n2", &["init", "--force-new-cluster"]);
+    assert!(hosts.ok("n2", &["network", "ls"]).contains("only-with-the-majority"));
+}
+
+#[test]
+fn a_worker_fences_a_manager_from_before_a_recovery_until_that_is_forced_again() {
+    needs_root!();
+    let hosts = Hosts::pair("worker");
+    hosts.serve_web("2");
+    let tasks = running_tasks(&hosts);
+    let in_state = |script: &str| {
+        hosts.stop("n1", Signal::SIGKILL);
+        hosts.sh("n1", &format!("cd {} && {script}", hosts.state("n1").display()));
+        hosts.start("n1");
+    };
+    in_state("mkdir ../snapshot && cp -a raft certificates node.json ../snapshot");
+    recover_with_witness(&hosts);
+    hosts.stop("n2", Signal::SIGKILL);
+
+    // The manager's machine is set back to a snapshot.
+    in_state("rm -r raft certificates && mv ../snapshot/* .");
+    hosts.start("n2");
+    let is_fenced = || {
+        until("n1 is fenced", || hosts.is("n1", "error").then_some(()));
+        let notice = hosts.swarm("n1")["Error"].as_str().unwrap().to_owned();
+        for said in [notice, hosts.fails("n1", &["service", "rm", "web"])] {
+            assert!(said.contains("recovered by force") && said.contains("--force-new"), "{said}");
+        }
+    };
+    is_fenced();
+    hosts.stop("n2", Signal::SIGKILL);
+    in_state("true");
+    is_fenced();
+    assert!(running_tasks(&hosts).is_superset(&tasks));
+
+    hosts.start("n2");
+    hosts.ok("n1", &["init", "--force-new-cluster"]);
+    hosts.until_ready(2);
+    until("n1 has no error", || hosts.is("n1", "active").then_some(()));
+}
+
 #[test]
 fn a_backup_brings_the_cluster_back_and_a_damaged_one_touches_nothing() {
     needs_root!();
@@ -68,6 +156,9 @@ fn a_backup_brings_the_cluster_back_and_a_damaged_one_touches_nothing() {
     let refused = hosts.fails("n1", &["restore", "--key-file", &key, &file]);
     assert!(refused.contains("already part of a swarm"), "{refused}");
     let before = hosts.swarm("n1");
+
+    // The backup does not know of this recovery, but the worker does.
+    recover_with_witness(&hosts);
 
     // The manager's machine is lost, with all that was on it.
     hosts.ok("n1", &["leave", "--force"]);

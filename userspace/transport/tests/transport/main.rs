@@ -4,5 +4,6 @@
 mod common;
 mod members;
 mod noise;
+mod recoveries;
 mod replacement;
 mod strangers;

@@ -10,6 +10,8 @@ use crate::consensus::types::{Entry, Proposal};
 const SERVICES: u64 = 9;
 /// The snapshot holds entries up to this one.
 const COVERED: u64 = 5;
+/// Of a recovery by a manager whose clock was far ahead.
+const KNOWN_EPOCH: u64 = u64::MAX / 2;
 
 fn owner() -> Identity {
     Identity { node_id: "n2".into(), raft_id: 2 }
@@ -84,7 +86,9 @@ fn check(directory: &Path, vault: &Vault, at: &str) -> bool {
     let bytes = snapshot::load(directory, vault).unwrap().unwrap();
     let (meta, store) = snapshot::decode(&bytes).unwrap();
     let voters: Vec<u64> = meta.last_membership.voter_ids().collect();
+    let recovery = Recovery::of(store.cluster().unwrap());
     if found == owner() {
+        assert_eq!(recovery, None, "{at}");
         assert_eq!(log.entries.len(), 5, "{at}");
         assert_eq!(meta.last_log_id, Some(log_id(COVERED)), "{at}");
         assert_eq!(voters, [1, 2], "{at}");
@@ -98,6 +102,8 @@ fn check(directory: &Path, vault: &Vault, at: &str) -> bool {
     assert_eq!(meta.last_log_id, log.purged, "{at}");
     assert_eq!(voters, [7], "{at}");
     assert_eq!(services(&store), 8, "{at}");
+    assert!(recovery.unwrap().epoch > KNOWN_EPOCH, "{at}");
+    assert_eq!(store.required_level(), 6, "{at}: an older manager would lose the recovery");
     let node = identity::forced(directory, vault).unwrap().unwrap();
     assert_eq!(node.addr, "host2:2", "{at}");
     true
@@ -112,7 +118,10 @@ async fn all_that_was_stored_goes_on_under_an_id_that_nobody_had() {
     let directory = tempfile::tempdir().unwrap();
     let vault = state(directory.path()).await;
     let new =
-        rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(())).unwrap();
+        rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", KNOWN_EPOCH, &mut |_| {
+            Ok(())
+        })
+        .unwrap();
     assert_eq!(new.raft_id, 7);
     assert!(check(directory.path(), &vault, "the end"));
     let mut names: Vec<_> = std::fs::read_dir(directory.path())
@@ -137,8 +146,16 @@ async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
             last = name;
             if step > at { Err(io::Error::other("crashed")) } else { Ok(()) }
         };
-        let ended =
-            rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut crash).is_ok();
+        let ended = rewrite(
+            directory.path(),
+            &vault,
+            &owner(),
+            &node(),
+            "host2:2",
+            KNOWN_EPOCH,
+            &mut crash,
+        )
+        .is_ok();
         let is_new = check(directory.path(), &vault, last);
         if ended {
             assert!(is_new);
@@ -148,8 +165,16 @@ async fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
         at += 1;
         // Whoever asks again gets there, from wherever it was.
         if !is_new {
-            rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(()))
-                .unwrap();
+            rewrite(
+                directory.path(),
+                &vault,
+                &owner(),
+                &node(),
+                "host2:2",
+                KNOWN_EPOCH,
+                &mut |_| Ok(()),
+            )
+            .unwrap();
             assert!(check(directory.path(), &vault, "again"));
         }
     }
@@ -161,7 +186,10 @@ async fn a_manager_that_never_had_the_clusters_state_cannot_go_on_alone() {
     let directory = tempfile::tempdir().unwrap();
     let vault = Vault::create(directory.path(), None).unwrap();
     identity::claim(directory.path(), &vault, &owner(), None).unwrap();
-    let refused = rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(()))
+    let refused =
+        rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", KNOWN_EPOCH, &mut |_| {
+            Ok(())
+        })
         .unwrap_err();
     assert!(matches!(refused, ManagerError::Refused { .. }), "{refused}");
     assert_eq!(identity::load(directory.path()).unwrap(), Some(owner()));
@@ -172,7 +200,10 @@ async fn a_log_that_goes_on_after_a_lost_snapshot_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let vault = state(directory.path()).await;
     std::fs::remove_file(directory.path().join(snapshot::FILE)).unwrap();
-    let lost = rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", &mut |_| Ok(()))
+    let lost =
+        rewrite(directory.path(), &vault, &owner(), &node(), "host2:2", KNOWN_EPOCH, &mut |_| {
+            Ok(())
+        })
         .unwrap_err();
     assert!(matches!(lost, ManagerError::Lost { .. }), "{lost}");
 }

@@ -133,7 +133,7 @@ impl Cluster {
         let mut record = match (then, now) {
             (Some(then), Ok(now)) => Record { data_path_port: then.data_path_port, ..now },
             // The operator chooses at `init`.
-            (Some(then), Err(_)) => then,
+            (Some(then), Err(_)) => Record { managers: Vec::new(), heard: Vec::new(), ..then },
             (None, now) => now?,
         };
         record.phase = Phase::Restored;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use shoal_api::{NodeRole, RenewRequest, RenewResponse, Standing};
 use shoal_cli::sentence::sentence;
-use shoal_identity::Key;
+use shoal_identity::{Key, Recovery};
 use shoal_loops::{End, supervise};
 use shoal_manager::Manager;
 use shoal_transport::Credentials;
@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::{Cluster, own_role};
 use crate::daemon::certificates::NodeIdentity;
+use crate::daemon::manager_gateway::Behind;
 use crate::daemon::membership::{self, AskError};
 use crate::daemon::renewal::{self, Pause};
 use crate::daemon::state::Role;
@@ -50,15 +51,20 @@ impl Cluster {
         let cluster = self.clone();
         let keeping = async move { cluster.keep_on(heard).await };
         running.watchers.push(tokio::spawn(supervise("certificates", keeping)));
+        running
+            .watchers
+            .push(tokio::spawn(supervise("recoveries", self.clone().heed_recoveries())));
     }
 
     async fn keep_on(&self, mut heard: Heard) -> End {
         let Some(credentials) = self.seen().credentials.clone() else { return End::Told };
+        let mut changes = credentials.changes();
         let seed = rand::random();
         let mut pause = Pause::default();
         let mut not_before = Instant::now();
         let mut was_wanted = false;
         loop {
+            changes.mark_unchanged();
             let standing = heard.standing.borrow_and_update().clone();
             let refused = heard.refused.borrow_and_update().clone();
             if let Some(standing) = &standing
@@ -72,7 +78,12 @@ impl Cluster {
                 warn!(error = sentence(&error), "failed to rejoin as a manager");
             }
             let due = renewal::due(&credentials, seed);
-            let wanted = self.differs(standing.as_ref(), &credentials)
+            let fenced_by = self.fenced_by(&credentials);
+            // If this very node was recovered elsewhere, it runs there, and this is an old copy.
+            let may_renew =
+                fenced_by.as_ref().is_none_or(|it| it.node_id != credentials.identity().node_id);
+            let wanted = fenced_by.is_some()
+                || self.differs(standing.as_ref(), &credentials)
                 || self.is_postdated(&credentials).await;
             if wanted && !was_wanted {
                 // Whatever failed before had more time than this.
@@ -80,7 +91,7 @@ impl Cluster {
                 not_before = Instant::now();
             }
             was_wanted = wanted;
-            if (wanted || renewal::now() >= due) && Instant::now() >= not_before {
+            if may_renew && (wanted || renewal::now() >= due) && Instant::now() >= not_before {
                 let failed = self.renew(&credentials).await.err();
                 // After a success, too: managers may go on wanting what they do not give.
                 not_before = Instant::now() + pause.next(wanted);
@@ -98,6 +109,7 @@ impl Cluster {
                 }
             }
             let paused = not_before.saturating_duration_since(Instant::now());
+            let paused = if may_renew { paused } else { Duration::MAX };
             let rest = renewal::rest(wanted, due.since(renewal::now()), paused);
             let is_early = renewal::now() < credentials.certificate().not_before;
             let rest = if is_early { rest.min(renewal::NOT_YET_VALID_INTERVAL) } else { rest };
@@ -105,6 +117,7 @@ impl Cluster {
                 () = tokio::time::sleep(rest) => {}
                 changed = heard.standing.changed() => if changed.is_err() { return End::Told },
                 changed = heard.refused.changed() => if changed.is_err() { return End::Told },
+                changed = changes.changed() => if changed.is_err() { return End::Told },
             }
         }
     }
@@ -125,7 +138,14 @@ impl Cluster {
             NodeRole::Worker => EXPIRED,
         };
         let expired = has_expired(credentials).then(|| text.to_owned());
-        self.trouble(removed.or(refused).or(expired));
+        let refusal = removed.or(refused);
+        self.trouble(match (self.0.gate.get(), refusal) {
+            (Behind::Fenced(notice), Some(refusal)) => {
+                Some(format!("{notice} The new managers refuse this node: {refusal}"))
+            }
+            (Behind::Fenced(notice), None) => Some(notice),
+            (_, refusal) => refusal.or(expired),
+        });
     }
 
     /// Whether the cluster wants a certificate that says something else.
@@ -188,6 +208,7 @@ impl Cluster {
         let request = RenewRequest { csr: shoal_identity::csr::request(&key) };
         let mut addrs = self.managers().await;
         addrs.extend(self.look().record.map(|record| record.known()).unwrap_or_default());
+        addrs.extend(credentials.recovery().map(|recovery| recovery.addr));
         let own = match &self.manager().await {
             Some(manager) => {
                 self.ask_own(manager, request.csr.clone(), has_expired(credentials)).await
@@ -203,6 +224,14 @@ impl Cluster {
         let held = NodeIdentity { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
 
         let _changing = self.0.changing.lock().await;
+        if let Some(recovery) = self.fenced_by(credentials) {
+            let is_current = Recovery::from_pem(&held.chain_pem).is_some_and(|it| it == recovery);
+            anyhow::ensure!(
+                is_current && recovery.node_id != credentials.identity().node_id,
+                "a forced recovery has superseded this manager"
+            );
+            self.retire(credentials).await?;
+        }
         let record = self.look().record.context("this node has left the cluster")?;
         let vault = self.vault().await;
         match &vault {

@@ -233,11 +233,9 @@ impl Cluster {
         let early = if moved { Some(sockets::listen(record.listen_addr).await?) } else { None };
         let before = self.look().record.context("this node has left the cluster")?;
         let credentials = self.look().credentials.context("this node has no certificate")?;
-        let serving = self.0.running.lock().await.manager.take();
-        let serving = serving.context("the manager of this node is not running")?;
+        let vault = self.vault().await.context("the manager of this node is not running")?;
         self.0.gate.set(Behind::Pending);
-        let vault = serving.vault.clone();
-        serving.stop().await;
+        self.stop_manager().await;
         let forced = async {
             self.save(&record)?;
             let listener = match early {
@@ -252,6 +250,7 @@ impl Cluster {
             Ok((manager, listener)) => {
                 self.serve(&manager, vault, listener, &credentials).await;
                 self.when_let_in(&manager, async {}).await;
+                self.trouble(None);
                 Ok(record)
             }
             Err(error) => {
@@ -282,6 +281,7 @@ impl Cluster {
         let manager = Arc::new(Manager::restart(config).await?);
         self.serve(&manager, vault, listener, credentials).await;
         self.0.gate.set(Behind::Manager(manager.local_services()));
+        self.fence(credentials).await;
         Ok(())
     }
 

@@ -109,6 +109,7 @@ impl Cluster {
         let held = self.0.certificates.load(vault)?;
         let credentials = Credentials::new(&held.chain_pem, &held.key, &held.roots_pem)
             .context("the certificates in the state directory cannot be used")?;
+        self.0.certificates.load_recovery()?.into_iter().for_each(|it| credentials.learn(it));
         self.seen().credentials = Some(credentials.clone());
         Ok(credentials)
     }
@@ -160,6 +161,7 @@ impl Cluster {
             let manager = Arc::new(Manager::restart(config).await?);
             self.serve(&manager, vault, listener, &credentials).await;
             self.0.gate.set(Behind::Manager(manager.local_services()));
+            self.fence(&credentials).await;
         }
         holding.shutdown().await;
         self.start_agent(&record, dataplane, &credentials).await?;

@@ -22,10 +22,26 @@ impl Cluster {
         running.manager.as_ref().map(|serving| Arc::clone(&serving.manager))
     }
 
-    /// The vault of the manager that runs here.
+    /// The vault of the manager that runs here, or is fenced.
     pub(super) async fn vault(&self) -> Option<Vault> {
         let running = self.0.running.lock().await;
-        running.manager.as_ref().map(|serving| serving.vault.clone())
+        running
+            .manager
+            .as_ref()
+            .map(|serving| serving.vault.clone())
+            .or_else(|| running.fenced.clone())
+    }
+
+    /// Ends the manager that runs here, or is fenced.
+    pub(super) async fn stop_manager(&self) {
+        let serving = {
+            let mut running = self.0.running.lock().await;
+            running.fenced = None;
+            running.manager.take()
+        };
+        if let Some(serving) = serving {
+            serving.stop().await;
+        }
     }
 
     /// Starts a manager under the Raft id that the cluster gave. Called with `changing` held.
@@ -57,6 +73,10 @@ impl Cluster {
     /// nobody counts any more. Ids only count up, so that old news moves nothing.
     pub(super) async fn follow_raft_id(&self, standing: &Standing) -> anyhow::Result<()> {
         let _changing = self.0.changing.lock().await;
+        // Raft ids of two epochs cannot be compared.
+        if let Some(credentials) = self.look().credentials {
+            self.fence(&credentials).await;
+        }
         let Some(manager) = self.manager().await else { return Ok(()) };
         let outdated = standing.raft_id > manager.raft_id() && !manager.is_leader();
         if standing.role() != NodeRole::Manager || !outdated {
@@ -82,10 +102,7 @@ impl Cluster {
     pub(super) async fn demote(&self, record: Record) -> anyhow::Result<()> {
         self.save(&Record { role: Role::Worker, raft_id: 0, ..record })?;
         self.0.gate.set(Behind::Worker);
-        let serving = self.0.running.lock().await.manager.take();
-        if let Some(serving) = serving {
-            serving.stop().await;
-        }
+        self.stop_manager().await;
         if let Err(error) = state::remove(&self.raft_dir()) {
             // The next start does it.
             warn!(%error, "failed to delete the manager's Raft state");
