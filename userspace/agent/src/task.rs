@@ -6,6 +6,7 @@
 //! there before the command runs and goes after it has ended.
 
 mod forwarder;
+mod leftovers;
 
 use std::convert::Infallible;
 use std::os::fd::OwnedFd;
@@ -108,7 +109,7 @@ impl TaskLoop {
             () = self.run_to_end() => {}
             never = shutdown => match never {},
         }
-        self.reached(DesiredState::Remove).await;
+        self.stay_in_history().await;
         self.forget().await;
         if let Err(error) = self.sinks.files.remove(&self.task.id) {
             tracing::warn!(task.id = %self.task.id, %error, "failed to delete a removed task's files");
@@ -121,17 +122,23 @@ impl TaskLoop {
 
     /// Runs until the task has ended and is cleaned up.
     async fn run_to_end(&mut self) {
+        if self.status.state() >= TaskState::Starting {
+            self.volume_guard = Some(self.volumes.keep(&self.task, &self.desired));
+        } else if self.status.state() < TaskState::Accepted {
+            self.settle();
+        }
         if !self.status.state().is_terminal() {
-            if self.status.state() >= TaskState::Starting {
-                self.volume_guard = Some(self.volumes.keep(&self.task, &self.desired));
-            }
             let end =
                 if self.task.is_forwarder() { self.forward().await } else { self.live().await };
             self.sinks.measured.end(&self.task.id);
-            self.volume_guard = None;
+            self.sinks.conditions.set(&self.task.id, Some(Condition::Ended));
+            // Before the managers learn of the end, and let the volume be moved. Repeated below.
+            let _ = self.try_rescue().await;
             self.end(end);
         }
         self.sinks.conditions.set(&self.task.id, Some(Condition::Ended));
+        self.rescue().await;
+        self.volume_guard = None;
         self.clean().await;
     }
 
@@ -182,6 +189,7 @@ impl TaskLoop {
             Ok(files) => files,
             Err(error) => return End::rejected(error.to_string()),
         };
+        self.predecessor_settled().await;
         if let Err(error) = self.controller.prepare(&files).await {
             return self.rejected(&error).await;
         }
@@ -460,6 +468,8 @@ impl TaskLoop {
             sleep(backoff.next_delay()).await;
         }
         wait(&mut *self.controller, &self.task.id).await;
+        // What belongs in a named volume is not evicted, if it can be moved there.
+        let _ = self.try_rescue().await;
         self.forget().await;
         self.clean().await;
         drop(writer);

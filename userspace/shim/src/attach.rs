@@ -39,6 +39,7 @@ pub(super) const DEVICES: [(&str, u64, u64); 6] = [
 /// What is to be put in the task's tree.
 pub(super) struct Taken<'a> {
     mounts: Vec<(&'a Mount, Option<OwnedFd>)>,
+    image_volumes: &'a [PathBuf],
     etc: Vec<(PathBuf, OwnedFd)>,
     /// Secrets and configs: on top of all others.
     pub(super) files: Vec<(PathBuf, OwnedFd)>,
@@ -81,7 +82,7 @@ pub(super) fn take(config: &Config) -> Result<Taken<'_>, MountError> {
         set(&tree, name, false, libc::MOUNT_ATTR_NODEV, libc::MS_PRIVATE)?;
         etc.push((Path::new("/etc").join(name), tree));
     }
-    Ok(Taken { mounts, etc, files: Vec::new() })
+    Ok(Taken { mounts, image_volumes: &config.image_volumes, etc, files: Vec::new() })
 }
 
 /// Puts all in their places, in the task's tree.
@@ -96,6 +97,7 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
     }
     // First, or an outer mount or a new mount point would be taken for the image's directory.
     let originals: Vec<_> = taken.mounts.iter().map(|(mount, _)| original(mount)).collect();
+    let image_volumes: Vec<_> = taken.image_volumes.iter().map(|it| (it, in_image(it))).collect();
     for ((mount, tree), original) in taken.mounts.iter().zip(originals) {
         let Some(tree) = tree else {
             mount_point(&mount.target, true)?;
@@ -114,9 +116,14 @@ pub(super) fn put(taken: &Taken<'_>) -> Result<(), MountError> {
         mount_point(&mount.target, kind == SFlag::S_IFDIR)?;
         attach(tree, &mount.target)?;
         if let Some(original) = original {
-            let from = PathBuf::from(format!("/proc/self/fd/{}", original.as_raw_fd()));
-            let what = format!("copy {} to its volume", mount.target.display());
-            done(&what, populate_empty(&from, &mount.target))?;
+            populate(&original, &mount.target)?;
+        }
+        for (path, original) in &image_volumes {
+            let around = taken.mounts.iter().rfind(|(it, _)| path.starts_with(&it.target));
+            if around.is_some_and(|(around, _)| around == mount) {
+                mount_point(path, true)?;
+                original.iter().try_for_each(|original| populate(original, path))?;
+            }
         }
         if let (true, Source::Volume { recursive, .. }) = (mount.read_only, &mount.source) {
             seal(tree, mount, *recursive, 0)?;
@@ -172,9 +179,18 @@ fn add_to_read_only(target: &Path) -> Result<(), MountError> {
 /// The image's directory from which an empty volume is populated, if there is one.
 fn original(mount: &Mount) -> Option<OwnedFd> {
     let Source::Volume { copy: true, .. } = mount.source else { return None };
+    in_image(&mount.target)
+}
+
+fn in_image(directory: &Path) -> Option<OwnedFd> {
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC);
     // See `stays_inside`.
-    openat2(AT_FDCWD, &mount.target, how.resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS)).ok()
+    openat2(AT_FDCWD, directory, how.resolve(ResolveFlag::RESOLVE_NO_MAGICLINKS)).ok()
+}
+
+fn populate(original: &OwnedFd, target: &Path) -> Result<(), MountError> {
+    let from = PathBuf::from(format!("/proc/self/fd/{}", original.as_raw_fd()));
+    done(&format!("copy {} to its volume", target.display()), populate_empty(&from, target))
 }
 
 impl Taken<'_> {

@@ -32,7 +32,9 @@ mod server;
 mod settings;
 mod sys;
 mod terminal;
+mod uncover;
 mod user;
+mod waiting;
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -66,7 +68,8 @@ const SET_UP_SECONDS: i64 = 20;
 enum ShimError {
     /// The daemon calls it otherwise.
     #[error(
-        "usage: shoal shim --dir TASK_DIR, --exec TASK_DIR, --launcher, or --lend PID TASK_DIR FILES"
+        "usage: shoal shim --dir TASK_DIR, --exec TASK_DIR, --launcher, --lend PID TASK_DIR FILES, \
+         or --uncover PID TASK_DIR PLAN"
     )]
     Usage,
     /// A step failed.
@@ -85,7 +88,8 @@ enum ShimError {
 ///
 /// In the place of `--dir`, `--launcher` starts the shims of all tasks (`launcher.rs`), `--exec`
 /// runs a further command in a task (`exec.rs`), `--copy` reads or writes its files (`copy.rs`),
-/// and `--lend` gives a container of an engine its secrets and configs (`inject_secrets.rs`).
+/// `--lend` gives a container of an engine its secrets and configs (`inject_secrets.rs`), and
+/// `--uncover` shows it the mounts around its image's volumes (`uncover.rs`).
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
     priority::give_up();
     if let Err(error) = executable::run_read_only() {
@@ -98,6 +102,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ! {
         Some("--exec") => exec::run(args),
         Some("--copy") => copy::run(args),
         Some("--lend") => inject_secrets::run(args).map(|()| 0),
+        Some("--uncover") => uncover::run(args).map(|()| 0),
         Some("--launcher") => launcher::run().map(|()| 0),
         Some("--dir") => directory(args).and_then(|dir| launch(&dir)).map(|()| 0),
         _ => Err(ShimError::Usage),

@@ -37,13 +37,16 @@ pub const FILES: &str = "files";
 pub const MEMORY: &str = "memory";
 /// What the task wrote to its root.
 pub const LAYER: &str = "layer";
-/// Volumes without a name, which go with the task.
+/// Anonymous volumes, which stay until the task is forgotten.
 pub const VOLUMES: &str = "volumes";
 /// Where a container that an engine made waits for its start. It is there as long as the task has
 /// not begun.
 pub const STARTER_SOCKET: &str = "starter.sock";
 /// The same socket as the container has it.
 pub const STARTER_SOCKET_INSIDE: &str = "/dev/shoal/socket";
+/// Size of the tmpfs that keeps an engine from creating an anonymous volume. It tells that tmpfs
+/// from others, and is a multiple of every page size.
+pub const PLACEHOLDER_BYTES: u32 = 3 << 16;
 
 /// One task, as the shim needs to know it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +93,10 @@ pub struct Config {
     /// In the order in which they are mounted.
     #[serde(default)]
     pub mounts: Vec<Mount>,
+    /// The image's `VOLUME`s that lie inside these mounts, outer ones first. Each is filled from
+    /// the image if it is empty.
+    #[serde(default)]
+    pub image_volumes: Vec<PathBuf>,
     /// Devices besides the standard ones.
     #[serde(default)]
     pub devices: Vec<Device>,
@@ -135,6 +142,15 @@ pub struct Config {
     /// The container's labels, for whoever looks into the directory.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+}
+
+/// The placeholders in a container of an engine.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Uncover {
+    /// The image's `VOLUME`s that have one, outer ones first.
+    pub volumes: Vec<PathBuf>,
+    /// The targets of the container's other mounts.
+    pub others: Vec<PathBuf>,
 }
 
 /// A secret or a config, without its data.

@@ -88,7 +88,7 @@ pub(super) fn runtime_for(image: &str, runtime: Runtime) -> Runtime {
 }
 
 /// What a task began with; `None` where it did not begin.
-fn runtime_of(task_dir: &Path) -> Option<Runtime> {
+pub(super) fn runtime_of(task_dir: &Path) -> Option<Runtime> {
     if Docker::has_begun(task_dir) {
         Some(Runtime::Docker)
     } else {

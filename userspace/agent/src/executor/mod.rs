@@ -13,7 +13,9 @@ pub mod host;
 mod kernel_settings;
 pub(crate) mod mixed;
 pub mod native;
+pub mod past;
 pub mod simulated;
+pub mod stranded;
 
 use std::fmt;
 use std::os::fd::OwnedFd;
@@ -26,6 +28,7 @@ use futures::Stream;
 use prost::bytes::Bytes;
 use shoal_api::{HealthConfig, LogOptions, Task};
 
+use self::stranded::Stranded;
 use crate::logs::Record;
 
 /// How long a task may take to be gone once it is killed: a node must be able to leave although one
@@ -116,6 +119,11 @@ pub trait Runner: Send + Sync {
     /// Directories of this host with all that the task writes and that goes with it.
     async fn writes_to(&self) -> Result<Vec<PathBuf>, ExecutorError>;
 
+    /// Those of them that hold its anonymous volumes, which stay after its end.
+    async fn anonymous_volumes(&self) -> Result<Vec<PathBuf>, ExecutorError> {
+        Ok(Vec::new())
+    }
+
     /// Runs a command to its end, as the task's user and in its directory. Dropped, it is killed.
     async fn run(&self, command: &[String]) -> Result<Ran, ExecutorError>;
 }
@@ -169,11 +177,17 @@ pub trait Controller: Send {
     /// Makes the task stop.
     async fn terminate(&mut self) -> Result<(), ExecutorError>;
 
+    /// The ended task's anonymous volumes whose files belong in another of its mounts, outer ones
+    /// first. Asked before [`remove`](Self::remove).
+    async fn stranded(&mut self) -> Result<Vec<Stranded>, ExecutorError> {
+        Ok(Vec::new())
+    }
+
     /// Removes what the task left behind; called after its end, and more than once.
     async fn remove(&mut self) -> Result<(), ExecutorError>;
 
-    /// Removes what is kept of a removed task for people to read, as its output, where that is not
-    /// in the task's directory. Called more than once.
+    /// Removes what is kept of an ended task: its anonymous volumes, and its output where that is
+    /// not in the task's directory. Called more than once.
     async fn forget(&mut self) -> Result<(), ExecutorError> {
         Ok(())
     }

@@ -3,8 +3,8 @@
 //! A task's ephemeral data may share a disk with the Raft log: its root, its anonymous volumes, and
 //! an engine's record of its output. When free bytes or inodes run low, the task that uses the most
 //! is stopped with that reason, and its data is deleted. No task is evicted unless that frees
-//! enough. Named volumes outlive their tasks, so they do not count; nor does a disk without a Raft
-//! log.
+//! enough. An ended task counts with its anonymous volumes. Named volumes outlive their tasks, so
+//! they do not count; nor does a disk without a Raft log.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -70,7 +70,7 @@ impl fmt::Display for DiskPressure {
     }
 }
 
-/// Directories that running tasks write to, by the tasks' ids.
+/// Directories with the tasks' ephemeral data, by the tasks' ids.
 type Writers = Arc<Mutex<HashMap<String, Vec<PathBuf>>>>;
 
 /// Monitors the disk until it is dropped.

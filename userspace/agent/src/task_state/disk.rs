@@ -19,6 +19,8 @@ use shoal_images::remove_tree;
 const TASK: &str = "task.pb";
 const STATUS: &str = "status.json";
 const OPENED_PORTS: &str = "opened-ports.json";
+/// Exists if the task has no data in an anonymous volume that belongs in another mount.
+const SETTLED: &str = "settled";
 
 /// The directory with one directory per task.
 #[derive(Clone, Debug)]
@@ -135,10 +137,25 @@ impl TaskFiles {
         replace(&self.dir.join(task_id).join(OPENED_PORTS), &json)
     }
 
+    /// Whether a task is known to strand no data. An earlier release's is not, at first.
+    pub(crate) fn is_settled(&self, task_id: &str) -> bool {
+        self.dir.join(task_id).join(SETTLED).exists()
+    }
+
+    /// Records that it strands none.
+    pub(crate) fn settle(&self, task_id: &str) -> io::Result<()> {
+        fs::write(self.dir.join(task_id).join(SETTLED), "")
+    }
+
     /// Removes all of a task.
     pub(crate) fn remove(&self, task_id: &str) -> io::Result<()> {
         remove_tree(&self.dir.join(task_id))
     }
+}
+
+/// When the managers created a task, which orders the tasks of a slot.
+pub(crate) fn created_at_ns(task: &Task) -> u64 {
+    task.meta.as_ref().map_or(0, |meta| meta.created_at_ns)
 }
 
 fn read_task(dir: &Path) -> io::Result<(Task, TaskStatus)> {

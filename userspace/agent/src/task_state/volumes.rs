@@ -63,6 +63,11 @@ impl Volumes {
         self.keep(task, desired)
     }
 
+    /// The task that this one replaces, while that has one of its volumes.
+    pub(crate) fn former(&self, task: &Task) -> Option<String> {
+        self.former_writer(&task.name(), &sources(task))
+    }
+
     /// A task of this name that is to stop, and has not yet.
     fn former_writer(&self, name: &str, sources: &BTreeSet<String>) -> Option<String> {
         let writers = self.0.lock();
@@ -82,7 +87,7 @@ impl Drop for VolumeGuard {
 }
 
 /// What a task writes to that is there after it.
-fn sources(task: &Task) -> BTreeSet<String> {
+pub(crate) fn sources(task: &Task) -> BTreeSet<String> {
     let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let mounts = container.map_or(&[][..], |container| &container.mounts).iter();
     let lasting = mounts.filter(|mount| !mount.read_only && mount.r#type() != MountType::Tmpfs);

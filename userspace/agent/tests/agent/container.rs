@@ -235,6 +235,8 @@ async fn a_named_volume_begins_as_the_image_has_it_and_outlives_its_tasks() {
     }
     let own = mount(MountType::Volume, "", "/own");
     check(bed, ("own", "echo x > /own/x; ls /own"), |it| it.mounts = vec![own], "x\n").await;
+    assert!(node.task_dir("own").join("volumes/0/_data/x").exists());
+    manager.remove("own");
     eventually("its own volume goes", || {
         (!node.task_dir("own").join("volumes").exists()).then_some(())
     })
@@ -455,7 +457,7 @@ async fn a_task_that_takes_more_than_its_limits_harms_nobody_else() {
     assert_eq!(manager.reached("neighbour", TaskState::Complete).await.exit_code, Some(7));
 }
 
-/// Writes a file of some size, which goes with the task, and then does what the text says.
+/// Writes a file of some size into an anonymous volume, and then does what the text says.
 fn writes(id: &str, size: &str, then: &str) -> Task {
     let text = format!("head -c {size} /dev/zero > /data/x; {then}");
     container(id, &text, |it| it.mounts = vec![mount(MountType::Volume, "", "/data")])

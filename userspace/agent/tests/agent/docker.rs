@@ -12,11 +12,12 @@ use crate::common::eventually;
 use crate::common::lower::Event;
 use crate::common::manager::Manager;
 use crate::common::node::{Node, alive, signal, task};
-use crate::hostile;
+use crate::{hostile, volumes};
 use futures::StreamExt as _;
 use nix::sys::signal::Signal;
 use shoal_agent::executor::Executor as _;
 use shoal_agent::executor::docker::{Docker, Options};
+use shoal_agent::executor::host::Runtimes;
 use shoal_agent::{Agent, Config, Runtime};
 use shoal_api::assignment_change::Item;
 use shoal_api::{
@@ -603,4 +604,17 @@ async fn a_node_gets_no_tasks_while_the_disk_of_its_engines_data_is_full() {
     let full = i32::from(Obstacle::DiskFull);
     let told = || (host.manager.state.lock().obstacle == full).then_some(());
     eventually("the node to say that its disk is full", told).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_an_images_volume_outlives_its_container() {
+    needs_root!();
+    let host = Host::new(&["--live-restore"]).await;
+    let archive = host.lab.host_dir("n1").join("db.tar");
+    fs::write(&archive, volumes::image()).unwrap();
+    host.docker(&["load", "--input", archive.to_str().unwrap()]);
+    let state_dir = host.node.dir.path().join("state");
+    let runtimes = Runtimes::new(&state_dir, Runtime::Docker, host.lab.engine_socket("n1"), None);
+    let start = || host.agent_with(|config| config.prefer_local_images = true);
+    volumes::check(&host.node, &host.manager, &runtimes, start).await;
 }

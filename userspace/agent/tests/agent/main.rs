@@ -11,3 +11,4 @@ mod image;
 mod native;
 mod secrets;
 mod session;
+mod volumes;

@@ -4,8 +4,12 @@
 //!
 //! Source: moby, `daemon/internal/runconfig/merge.go` and `daemon/cluster/executor/container`.
 
+use std::collections::BTreeSet;
+
 use shoal_api::{ContainerSpec, HealthConfig, Mount, MountType};
 use shoal_images::{HealthCheck, RunConfig};
+
+use super::image_volumes::{Place, clean, place};
 
 /// Fills in what a service leaves to its image.
 ///
@@ -32,10 +36,10 @@ pub(in crate::executor) fn merge(container: &ContainerSpec, image: RunConfig) ->
     for (name, value) in image.labels.unwrap_or_default() {
         merged.labels.entry(name).or_insert(value);
     }
-    for target in image.volumes.unwrap_or_default().into_keys() {
-        let plain = |path: &str| path.trim_end_matches('/').to_owned();
-        if merged.mounts.iter().all(|mount| plain(&mount.target) != plain(&target)) {
-            let kind = MountType::Volume.into();
+    let volumes = image.volumes.unwrap_or_default().into_keys();
+    for target in volumes.map(|target| clean(target.as_ref())).collect::<BTreeSet<_>>() {
+        if place(&container.mounts, &target) == Place::Anonymous {
+            let (kind, target) = (MountType::Volume.into(), target.display().to_string());
             merged.mounts.push(Mount { r#type: kind, target, ..Mount::default() });
         }
     }

@@ -9,6 +9,7 @@ pub(super) mod etc;
 pub(super) mod files;
 mod host_gateway;
 pub(super) mod image;
+pub(super) mod image_volumes;
 
 use std::collections::BTreeMap;
 

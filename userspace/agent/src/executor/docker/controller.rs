@@ -14,16 +14,18 @@ use bollard::models::{
 };
 use shoal_api::{ContainerSpec, Task, template};
 use shoal_images::{HealthCheck, Login, RunConfig};
+use shoal_shim::protocol::Uncover;
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::engine::{EngineError, patiently, pid};
 use super::host::MOUNTING;
 use super::starter::{self, Starter};
-use super::{CONTAINER, Docker, Node, image, spec};
+use super::{CONTAINER, Docker, Node, image, image_volumes, spec};
 use crate::executor::container::files::{output, places};
 use crate::executor::container::{self, etc};
 use crate::executor::health;
+use crate::executor::stranded::Stranded;
 use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, Ran, RunState, Runner};
 
 /// How long a task that begins waits for an engine that is away: longer than an upgrade takes. Then
@@ -132,21 +134,42 @@ impl DockerController {
         if files.is_empty() {
             return Ok(());
         }
-        let failed = |why: &str| ExecutorError(format!("preparing container failed: {why}"));
         let mut places = places(files);
         super::userns::map_owners(&mut places, starter.pid)
-            .map_err(|it| failed(&it.to_string()))?;
+            .map_err(|it| unprepared(&it.to_string()))?;
         let places = serde_json::to_string(&places).expect("places have a JSON form");
+        let injected = timeout(STARTER_TIMEOUT, self.run_shim("--lend", starter, places, files));
+        injected.await.map_err(|_| unprepared("timed out injecting its secrets and configs"))?
+    }
+
+    /// Shows a container that waits the mounts around its image's volumes.
+    async fn uncover(&self, starter: &Starter, plan: &Uncover) -> Result<(), ExecutorError> {
+        if plan.volumes.is_empty() {
+            return Ok(());
+        }
+        let plan = serde_json::to_string(plan).expect("paths from JSON have a JSON form");
+        let _alone = self.node.populating.lock().await;
+        let uncovered = timeout(STARTER_TIMEOUT, self.run_shim("--uncover", starter, plan, &[]));
+        uncovered.await.map_err(|_| unprepared("timed out filling the image's volumes"))?
+    }
+
+    /// Has the shim change the mounts of a container that waits.
+    async fn run_shim(
+        &self,
+        flag: &str,
+        starter: &Starter,
+        json: String,
+        files: &[MemoryFile],
+    ) -> Result<(), ExecutorError> {
         let mut shim = Command::new(&self.node.options.shim_exe);
-        shim.args(["shim", "--lend"]).arg(starter.pid.to_string()).arg(&self.dir).arg(places);
+        shim.args(["shim", flag]).arg(starter.pid.to_string()).arg(&self.dir).arg(json);
         shim.env_clear().stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
-        let ended = timeout(STARTER_TIMEOUT, output(&mut shim, files)).await;
-        let ended = ended.map_err(|_| failed("timed out injecting its secrets and configs"))?;
-        let ended = ended.map_err(|error| failed(&error.to_string()))?;
+        let ended =
+            output(&mut shim, files).await.map_err(|error| unprepared(&error.to_string()))?;
         if ended.status.success() {
             return Ok(());
         }
-        Err(failed(String::from_utf8_lossy(&ended.stderr).trim()))
+        Err(unprepared(String::from_utf8_lossy(&ended.stderr).trim()))
     }
 
     /// The network namespace of a container that runs.
@@ -232,11 +255,14 @@ impl Controller for DockerController {
         let login = options.and_then(|options| Login::read(&options.registry_auth));
         let pull = || image::pull(&node.engine, &image, prefer_local, login.as_ref());
         patiently(Some(ENGINE_TIMEOUT), pull).await?;
+        let mut plan = Uncover::default();
         // Without one, the engine says what is missing when it is told to use it.
         if let Some(image) = patiently(Some(ENGINE_TIMEOUT), || node.engine.image(&image)).await? {
+            plan = image_volumes::add_placeholders(&mut body, &self.container().mounts, &image);
             self.fill_in(&mut body, image)?;
         }
         let (id, starter) = patiently(Some(ENGINE_TIMEOUT), || self.make(body.clone())).await?;
+        self.uncover(&starter, &plan).await?;
         self.inject_secrets(&starter, files).await?;
         (self.id, self.starter) = (Some(id), Some(starter));
         Ok(())
@@ -284,6 +310,11 @@ impl Controller for DockerController {
         self.signal(Some("SIGKILL")).await
     }
 
+    async fn stranded(&mut self) -> Result<Vec<Stranded>, ExecutorError> {
+        let Some(id) = self.find().await? else { return Ok(Vec::new()) };
+        Ok(image_volumes::stranded(&self.node.engine, &id, &self.container().mounts).await?)
+    }
+
     async fn remove(&mut self) -> Result<(), ExecutorError> {
         let has_ended = matches!(self.stand().await?, RunState::Ended(_));
         // One that ran keeps its output; one that never did has none.
@@ -315,6 +346,11 @@ impl Runner for DockerRunner {
         Ok(found.map(|container| writes_to(&container)).unwrap_or_default())
     }
 
+    async fn anonymous_volumes(&self) -> Result<Vec<PathBuf>, ExecutorError> {
+        let found = patiently(None, || self.node.engine.inspect(&self.id)).await?;
+        Ok(found.iter().flat_map(anonymous_volumes).collect())
+    }
+
     async fn run(&self, command: &[String]) -> Result<Ran, ExecutorError> {
         // While the engine is away nobody knows how the task is.
         Ok(patiently(None, || self.node.engine.exec(&self.id, command)).await?)
@@ -328,12 +364,19 @@ fn writes_to(container: &ContainerInspectResponse) -> Vec<PathBuf> {
     let pid = container.state.as_ref().and_then(pid);
     let layer = layer.map(PathBuf::from).or_else(|| upper_layer(pid?));
     let output = container.log_path.as_ref().and_then(|path| Path::new(path).parent());
+    layer.into_iter().chain(output.map(PathBuf::from)).chain(anonymous_volumes(container)).collect()
+}
+
+fn anonymous_volumes(container: &ContainerInspectResponse) -> impl Iterator<Item = PathBuf> {
     let volumes = container.mounts.iter().flatten().filter(|mount| {
         let name = mount.name.as_deref().unwrap_or_default();
         name.len() == VOLUME_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit())
     });
-    let volumes = volumes.filter_map(|volume| volume.source.as_ref().map(PathBuf::from));
-    layer.into_iter().chain(output.map(PathBuf::from)).chain(volumes).collect()
+    volumes.filter_map(|volume| volume.source.as_ref().map(PathBuf::from))
+}
+
+fn unprepared(why: &str) -> ExecutorError {
+    ExecutorError(format!("preparing container failed: {why}"))
 }
 
 /// The directory that takes what a process writes to its root, where that is an overlay. An engine

@@ -306,7 +306,16 @@ impl Engine {
 
     /// Removes a container, whatever it does, with the volumes that have no name.
     pub(super) async fn remove(&self, id: &str) -> Result<(), EngineError> {
-        let options = RemoveContainerOptions { v: true, force: true, link: false };
+        self.remove_with(id, true).await
+    }
+
+    /// * `anonymous_volumes` - whether they are removed, too.
+    pub(super) async fn remove_with(
+        &self,
+        id: &str,
+        anonymous_volumes: bool,
+    ) -> Result<(), EngineError> {
+        let options = RemoveContainerOptions { v: anonymous_volumes, force: true, link: false };
         let deadline = Instant::now() + Duration::from_secs(TIMEOUT_S);
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {

@@ -91,7 +91,7 @@ impl EngineHost {
         let removed = self.0.client().await?.remove_volume(name, None::<RemoveVolumeOptions>).await;
         match removed.map_err(|error| self.0.error(error)) {
             Err(error) if error.is_conflict() => Err(VolumeError::InUse(name.to_owned())),
-            // An anonymous volume is removed together with its container. The engine also responds
+            // An anonymous volume may have gone with its task just now. The engine also responds
             // with 404 if a plugin's lookup fails.
             Err(error) if error.is_missing() => {
                 let listed = self.list(ListVolumesOptions::default()).await?;

@@ -16,6 +16,7 @@ mod devices;
 mod engine;
 pub(super) mod host;
 mod image;
+mod image_volumes;
 mod log_config;
 mod logs;
 mod spec;
@@ -78,6 +79,8 @@ struct Node {
     engine: Engine,
     /// What the engine says of its containers' output.
     learned: Mutex<Option<Learned>>,
+    /// Held while an image's volumes may be filled: two tasks would do it at once.
+    populating: tokio::sync::Mutex<()>,
     /// Containers of users that wait for their networks.
     beginning: Beginning,
     /// Those that have them.
@@ -93,6 +96,7 @@ impl Docker {
             options,
             engine,
             learned: Mutex::default(),
+            populating: tokio::sync::Mutex::default(),
             beginning: Beginning::default(),
             connections: Connections::default(),
         });
@@ -115,6 +119,11 @@ impl Docker {
     #[must_use]
     pub fn has_begun(dir: &Path) -> bool {
         dir.join(CONTAINER).exists()
+    }
+
+    /// Whether this executor has ever made a container on the node.
+    pub(super) fn was_used(state_dir: &Path) -> bool {
+        starter::is_installed(state_dir)
     }
 }
 
@@ -154,11 +163,43 @@ impl Node {
     }
 }
 
+/// What is behind an engine's socket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Presence {
+    /// An engine.
+    Responds {
+        /// As `29.3.1`.
+        release: String,
+    },
+    /// Something accepts connections and has not responded yet, as with socket activation.
+    Starting,
+    /// Nothing, or no engine.
+    Absent,
+}
+
+impl Presence {
+    /// The release of an engine that responds.
+    #[must_use]
+    pub fn release(self) -> Option<String> {
+        match self {
+            Self::Responds { release } => Some(release),
+            Self::Starting | Self::Absent => None,
+        }
+    }
+}
+
+/// Asks the engine behind a socket for its release.
+pub async fn presence(socket: &Path) -> Presence {
+    match timeout(PING_TIMEOUT, Engine::new(socket.to_owned()).version()).await {
+        Ok(Ok((release, _))) => Presence::Responds { release },
+        Ok(Err(_)) => Presence::Absent,
+        Err(_) => Presence::Starting,
+    }
+}
+
 /// The release of the engine behind a socket; `None` when none answers.
 pub async fn release(socket: &Path) -> Option<String> {
-    let engine = Engine::new(socket.to_owned());
-    let (release, _) = timeout(PING_TIMEOUT, engine.version()).await.ok()?.ok()?;
-    Some(release)
+    presence(socket).await.release()
 }
 
 /// Where the engine behind a socket has its images and containers; `None` when none answers.

@@ -47,6 +47,11 @@ pub(super) fn mounts(state_dir: &Path, task_dir: &Path) -> [(PathBuf, &'static s
     [(state_dir.join(FILE), PROGRAM), (task_dir.join(MOUNT_SOURCE), STARTER_SOCKET_INSIDE)]
 }
 
+/// Whether any container has been made on this node.
+pub(super) fn is_installed(state_dir: &Path) -> bool {
+    state_dir.join(FILE).exists()
+}
+
 /// Puts the program where containers find it, unless it is there.
 pub(super) fn install(state_dir: &Path, task_dir: &Path) -> io::Result<()> {
     let path = state_dir.join(FILE);

@@ -9,6 +9,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, fcntl};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use shoal_shim::protocol::{EXIT, Exit, LOCK, Reply, Request, SOCKET};
 use shoal_shim::write_lock;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -64,10 +66,22 @@ impl Client {
 
     /// Whether a shim holds the task's lock. Asks only, so it stands in nobody's way.
     pub(super) fn shim_lives(&self) -> bool {
-        let file = OpenOptions::new().read(true).write(true).open(self.dir.join(LOCK));
-        let Ok(file) = file else { return false };
+        self.shim().is_some()
+    }
+
+    /// Ends the shim without its record of the task's end.
+    pub(super) fn kill_shim(&self) {
+        if let Some(pid) = self.shim().filter(|pid| *pid > 1) {
+            // It can only be gone already.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        }
+    }
+
+    /// The process that holds the task's lock.
+    fn shim(&self) -> Option<libc::pid_t> {
+        let file = OpenOptions::new().read(true).write(true).open(self.dir.join(LOCK)).ok()?;
         let mut lock = write_lock();
-        let asked = fcntl(&file, FcntlArg::F_GETLK(&mut lock));
-        asked.is_ok() && i32::from(lock.l_type) != libc::F_UNLCK
+        fcntl(&file, FcntlArg::F_GETLK(&mut lock)).ok()?;
+        (i32::from(lock.l_type) != libc::F_UNLCK).then_some(lock.l_pid)
     }
 }

@@ -25,13 +25,13 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use nix::sys::signal::Signal;
 use shoal_api::{ContainerSpec, HealthConfig, LogOptions, MountType, Reference, Task};
 use shoal_images::{Images, Login, Ready};
-use shoal_shim::protocol::{self, CONFIG, Reply, Request, Source, Stage};
+use shoal_shim::protocol::{self, CONFIG, Reply, Request, Source, Stage, VOLUMES};
 use tokio::sync::Mutex;
 
 use self::cgroup::Cgroups;
@@ -41,12 +41,16 @@ use self::client::Client;
 use self::launcher::Launcher;
 use self::limits::Limits;
 use self::volumes::Store;
+use super::container::image_volumes::{Place, place};
 use super::container::{etc, files, image};
+use super::stranded::Stranded;
 use super::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState, Runner};
 use crate::executor::health;
 
 /// How long a shim may take until its task waits for its start; its own limit is shorter.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a shim may try to record its task's end. An anonymous volume may keep the disk full.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 /// What the native executor needs to know about its node.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -168,9 +172,12 @@ impl NativeController {
 
     /// What asks the task to stop, as its shim was told: the image may say it.
     fn stop_signal(&self) -> Option<i32> {
-        let json = fs::read(self.dir.join(CONFIG)).ok()?;
-        let config: protocol::Config = serde_json::from_slice(&json).ok()?;
-        Some(config.stop_signal).filter(|number| *number > 0)
+        Some(self.told()?.stop_signal).filter(|number| *number > 0)
+    }
+
+    /// What the task's shim was told.
+    fn told(&self) -> Option<protocol::Config> {
+        serde_json::from_slice(&fs::read(self.dir.join(CONFIG)).ok()?).ok()
     }
 
     /// How the task ended, with what its cgroup knows of it.
@@ -179,10 +186,10 @@ impl NativeController {
         Exit { is_oom: failed && self.cgroups.out_of_memory(&self.task.id), ..exit.into() }
     }
 
-    /// Removes what the task wrote.
+    /// Removes what the task wrote outside of its volumes.
     async fn remove_own(&self) -> Result<(), ExecutorError> {
         let dir = self.dir.clone();
-        let removed = tokio::task::spawn_blocking(move || volumes::remove_own(&dir)).await;
+        let removed = tokio::task::spawn_blocking(move || volumes::remove_scratch(&dir)).await;
         let removed = removed.map_err(io::Error::other).flatten();
         removed.map_err(|error| failed("remove the task's writable layer", &error))
     }
@@ -279,7 +286,7 @@ impl Controller for NativeController {
         let config = self.configure(files).await?;
         let copies =
             |mount: &protocol::Mount| matches!(mount.source, Source::Volume { copy: true, .. });
-        let _alone = match config.mounts.iter().any(copies) {
+        let _alone = match config.mounts.iter().any(copies) || !config.image_volumes.is_empty() {
             true => Some(self.populating.lock().await),
             false => None,
         };
@@ -338,13 +345,44 @@ impl Controller for NativeController {
         self.signal(Signal::SIGKILL as i32).await
     }
 
+    async fn stranded(&mut self) -> Result<Vec<Stranded>, ExecutorError> {
+        let mounts = self.container().map_or(&[][..], |container| &container.mounts);
+        let (store, mut stranded) = (self.volumes(), Vec::new());
+        for told in self.told().unwrap_or_default().mounts {
+            let Source::Volume { path: files, .. } = told.source else { continue };
+            let Place::Inside { mount, path } = place(mounts, &told.target) else { continue };
+            if !files.starts_with(self.dir.join(VOLUMES)) || !files.exists() {
+                continue;
+            }
+            let source = mounts[mount].source.clone();
+            let root = match mounts[mount].r#type() {
+                MountType::Bind => PathBuf::from(&source),
+                _ if store.describe(&source).is_none() => continue,
+                // After a reboot, its file system is not mounted.
+                _ => store.mount(&self.task.id, mount, &mounts[mount]).await?.path,
+            };
+            stranded.push(Stranded {
+                files,
+                source,
+                root: Some(root),
+                path,
+                options: BTreeMap::new(),
+            });
+        }
+        Ok(stranded)
+    }
+
     async fn remove(&mut self) -> Result<(), ExecutorError> {
         self.signal(Signal::SIGKILL as i32).await?;
+        let mut exited_at = None;
         while self.client.shim_lives() {
             tokio::time::sleep(client::POLL_INTERVAL).await;
             // On a full disk it has no room to write down how the task ended, and waits for some.
             if let Ok(Reply { stage: Stage::Exited, .. }) = self.client.ask(Request::Status).await {
                 self.remove_own().await?;
+                if exited_at.get_or_insert_with(Instant::now).elapsed() > RECORD_TIMEOUT {
+                    self.client.kill_shim();
+                }
             }
         }
         self.cgroups.remove(&self.task.id).await?;
@@ -356,6 +394,9 @@ impl Controller for NativeController {
 
     async fn forget(&mut self) -> Result<(), ExecutorError> {
         self.release_volumes().await;
+        if let Err(error) = self.volumes().forget(&self.task.id).await {
+            tracing::warn!(task.id = %self.task.id, %error, "an anonymous volume was not deleted");
+        }
         log_config::forget(&self.task.id, &self.options)
             .map_err(|error| failed("remove the task's logs", &error))
     }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join;
 use shoal_shim::exec::Exec;
+use shoal_shim::protocol::VOLUMES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -40,6 +41,10 @@ impl NativeRunner {
 impl Runner for NativeRunner {
     async fn writes_to(&self) -> Result<Vec<PathBuf>, ExecutorError> {
         Ok(vec![self.dir.clone()])
+    }
+
+    async fn anonymous_volumes(&self) -> Result<Vec<PathBuf>, ExecutorError> {
+        Ok(Vec::from_iter(Some(self.dir.join(VOLUMES)).filter(|dir| dir.exists())))
     }
 
     async fn run(&self, command: &[String]) -> Result<Ran, ExecutorError> {

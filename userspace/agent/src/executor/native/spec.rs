@@ -17,7 +17,7 @@ use super::volumes::Mounted;
 use super::{Options, devices, log_config, mounts};
 use crate::executor::ExecutorError;
 use crate::executor::container::devices::available;
-use crate::executor::container::{etc, hostname, is_on_host, resource_variables};
+use crate::executor::container::{etc, hostname, image_volumes, is_on_host, resource_variables};
 use crate::files;
 
 /// Commands are looked for here, as in Docker.
@@ -107,6 +107,7 @@ pub(super) fn config(
     check_privileges(&privileges)?;
     let mut labels = template::system_labels(task);
     labels.extend(container.labels.clone());
+    let declared = image.and_then(|image| image.config.volumes.as_ref()).into_iter();
     let mut config = protocol::Config {
         env: environment(task, options, container, &hostname),
         hide: match image {
@@ -127,6 +128,7 @@ pub(super) fn config(
         shim_cgroup: None,
         log: log_config::config(task, container, image, options)?,
         mounts: mounts::all(container, &options.state_dir, volumes)?,
+        image_volumes: image_volumes::inside(&container.mounts, declared.flat_map(BTreeMap::keys)),
         devices: Vec::new(),
         files: Vec::new(),
         etc: etc::names(),

@@ -46,7 +46,8 @@ impl EngineHost {
             return Err(VolumeError::InUse(volume.to_owned()));
         }
         for container in users {
-            self.0.remove(&container.id.unwrap_or_default()).await?;
+            // Only the one volume is to go. The container's anonymous ones are left to a prune.
+            self.0.remove_with(&container.id.unwrap_or_default(), false).await?;
         }
         Ok(())
     }

@@ -5,11 +5,13 @@
 //! directory can reach the user's files.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
 
 use super::error::VolumeError;
 
@@ -118,6 +120,26 @@ impl Backing {
         }
         Ok(Mounted { path, read_only: flags.contains(MsFlags::MS_RDONLY), recursive: false })
     }
+}
+
+/// Calls `work` with the directory of a volume's files. A file system that its options name is
+/// mounted on `directory` for that call alone, in a mount namespace that ends with it.
+pub(crate) fn with_mounted<T: Send>(
+    options: &BTreeMap<String, String>,
+    directory: &Path,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send,
+) -> io::Result<T> {
+    let run = || {
+        let backing = Backing::of(options).map_err(io::Error::other)?;
+        if matches!(backing, Backing::FileSystem { .. }) {
+            unshare(CloneFlags::CLONE_NEWNS)?;
+            let none = None::<&str>;
+            mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none)?;
+        }
+        work(&backing.mount(directory.to_owned()).map_err(io::Error::other)?.path)
+    };
+    let ended = std::thread::scope(|scope| scope.spawn(run).join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Unmounts what is mounted on a volume's directory, without waiting for a server.

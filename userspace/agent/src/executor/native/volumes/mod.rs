@@ -3,10 +3,11 @@
 //! `volumes/NAME/volume.json` in the state directory describes a volume. A local one has its files
 //! in `volumes/NAME/_data`, where [`local`] mounts a file system if its options name one; a
 //! [`plugin`] says itself where they are. A named volume stays until somebody removes it. An
-//! anonymous one goes with its task, and is in the task's directory unless something is mounted.
+//! [`anonymous`] one stays while its task is in the history.
 //!
 //! Each task's directory lists the volumes that it holds, so the users survive a daemon's restart.
 
+mod anonymous;
 mod error;
 mod import;
 mod local;
@@ -27,14 +28,16 @@ use std::time::UNIX_EPOCH;
 use serde::de::DeserializeOwned;
 use shoal_api::{CreateVolumeRequest, Mount, Volume};
 use shoal_images::remove_tree;
-use shoal_shim::protocol::{LAYER, VOLUMES};
+use shoal_shim::protocol::VOLUMES;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::spawn_blocking;
 
+pub(super) use self::anonymous::remove_scratch;
 pub use self::error::VolumeError;
 pub(crate) use self::import::{is_leftover, scratch_name, swap_in};
 use self::local::Backing;
 pub(super) use self::local::Mounted;
+pub(crate) use self::local::with_mounted;
 use self::metadata::{METADATA, Metadata};
 use self::plugin::Plugin;
 pub(crate) use self::users::Users;
@@ -69,7 +72,8 @@ impl Store {
     /// All volumes, by name. Reads the disk.
     pub(crate) fn list(&self, sizes: bool) -> Vec<Volume> {
         let users = self.users();
-        let names: BTreeSet<_> = entries(&self.state_dir.join(VOLUMES)).collect();
+        let in_tasks = self.tasks().flat_map(|id| self.names_in_task(&id));
+        let names: BTreeSet<_> = entries(&self.state_dir.join(VOLUMES)).chain(in_tasks).collect();
         let describe = |name: &String| {
             let mut volume = self.describe(name)?;
             volume.in_use = users.contains_key(name);
@@ -182,9 +186,6 @@ impl Store {
                 blocking(move || local::unmount(&data)).await?;
             }
         }
-        if metadata.anonymous && name.starts_with(task_id) {
-            self.delete(name, &metadata).await?;
-        }
         Ok(())
     }
 
@@ -205,6 +206,10 @@ impl Store {
     /// As in Docker, an existing volume keeps its options and labels, whatever a task asks for.
     fn settle(&self, name: &str, wish: Metadata) -> Result<Metadata, VolumeError> {
         match self.metadata(name)? {
+            Some(_) if self.dir_in_task(name).is_some() => Err(VolumeError::Invalid(format!(
+                "volume {name} is anonymous, and is deleted with its task: copy it to a named \
+                 volume with `shoal volume export` and `shoal volume import`"
+            ))),
             Some(stored) if wish.driver.is_empty() || stored.driver == wish.driver => Ok(stored),
             Some(Metadata { driver, .. }) => Err(VolumeError::Invalid(format!(
                 "a volume named {name} already exists with the driver {driver:?}: remove it, or \
@@ -218,6 +223,11 @@ impl Store {
     async fn delete(&self, name: &str, metadata: &Metadata) -> Result<(), VolumeError> {
         if let Some(plugin) = self.plugin(metadata)? {
             plugin.remove(name).await?;
+        }
+        // It may be on another disk than the trash.
+        if let Some(dir) = self.dir_in_task(name) {
+            return blocking(move || remove_tree(&dir).map_err(|it| failed("remove", &dir, &it)))
+                .await;
         }
         let (dir, trash) = (self.dir(name), self.dir(TRASH));
         blocking(move || {
@@ -255,7 +265,8 @@ impl Store {
             Err(error) => (Metadata::default(), error.to_string()),
         };
         let Metadata { driver, labels, options, anonymous } = metadata;
-        let created = fs::metadata(self.dir(name).join(METADATA)).and_then(|it| it.modified());
+        let stamped = self.dir_in_task(name).unwrap_or_else(|| self.dir(name).join(METADATA));
+        let created = fs::metadata(stamped).and_then(|it| it.modified());
         let created = created.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let data = is_local(&driver).then(|| self.dir(name).join(DATA).display().to_string());
         Some(Volume {
@@ -287,7 +298,11 @@ impl Store {
     }
 
     fn metadata(&self, name: &str) -> Result<Option<Metadata>, VolumeError> {
-        check_name(name).map_or(Ok(None), |()| Metadata::load(&self.dir(name)))
+        match check_name(name).map(|()| self.dir_in_task(name)) {
+            Ok(Some(_)) => Ok(Some(Metadata { anonymous: true, ..Metadata::plain() })),
+            Ok(None) => Metadata::load(&self.dir(name)),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Serializes all work on one volume, among all stores of this process.
@@ -307,7 +322,7 @@ impl Store {
     }
 
     fn dir(&self, name: &str) -> PathBuf {
-        self.state_dir.join(VOLUMES).join(name)
+        self.dir_in_task(name).unwrap_or_else(|| self.state_dir.join(VOLUMES).join(name))
     }
 
     fn task_dir(&self, task_id: &str) -> PathBuf {
@@ -334,7 +349,7 @@ fn metadata_of(mount: &Mount) -> Metadata {
 
 /// Creates what is missing of a volume's directory, and returns the directory of its files.
 ///
-/// * `metadata` - none for a volume in a task's directory, which nobody looks up.
+/// * `metadata` - none for a volume in a task's directory.
 fn make(dir: &Path, metadata: Option<&Metadata>) -> Result<PathBuf, VolumeError> {
     let data = dir.join(DATA);
     let make = || {
@@ -364,12 +379,6 @@ pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
          \"[a-zA-Z0-9][a-zA-Z0-9_.-]\" are allowed. If you intended to pass a host directory, use \
          absolute path"
     )))
-}
-
-/// Removes what an ended task kept for itself: its layer and its own volumes.
-pub(super) fn remove_own(task_dir: &Path) -> io::Result<()> {
-    remove_tree(&task_dir.join(VOLUMES))?;
-    remove_tree(&task_dir.join(LAYER))
 }
 
 fn entries(dir: &Path) -> impl Iterator<Item = String> + use<> {

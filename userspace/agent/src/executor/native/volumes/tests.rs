@@ -84,15 +84,31 @@ async fn a_volume_with_unreadable_metadata_is_neither_mounted_nor_removed() {
 }
 
 #[tokio::test]
-async fn a_volume_without_a_name_goes_with_its_task() {
+async fn an_anonymous_volume_with_data_is_listed_and_stays_until_its_task_is_forgotten() {
     let (_dir, store) = store();
     let task = store.task_dir("t1");
-    let path = store.mount("t1", 3, &Mount::default()).await.unwrap().path;
-    assert_eq!(path, task.join("volumes/3/_data"));
+    let names = || Vec::from_iter(store.list(false).into_iter().map(|volume| volume.name));
+    for number in 1..=3 {
+        let path = store.mount("t1", number, &Mount::default()).await.unwrap().path;
+        assert_eq!(path, task.join(format!("volumes/{number}/_data")));
+        if number > 1 {
+            fs::write(path.join("file"), "kept").unwrap();
+        }
+    }
     fs::create_dir(task.join("layer")).unwrap();
-    remove_own(&task).unwrap();
-    remove_own(&task).unwrap();
-    assert_eq!(task.read_dir().unwrap().count(), 0);
+    remove_scratch(&task).unwrap();
+    remove_scratch(&task).unwrap();
+    assert_eq!(names(), ["t1-2", "t1-3"]);
+    let listed = store.list(true).remove(0);
+    assert!(listed.anonymous && listed.in_use && listed.idle, "{listed:?}");
+    assert_eq!(fs::read_to_string(Path::new(&listed.mountpoint).join("file")).unwrap(), "kept");
+    let borrowed = store.mount("t2", 0, &volume("t1-2", "", &[])).await.unwrap_err();
+    assert!(borrowed.to_string().contains("is deleted with its task"), "{borrowed}");
+    assert!(matches!(store.remove("t1-2", false).await, Err(VolumeError::InUse(_))));
+    store.remove("t1-2", true).await.unwrap();
+    assert_eq!(names(), ["t1-3"]);
+    store.forget("t1").await.unwrap();
+    assert_eq!((names().len(), task.read_dir().unwrap().count()), (0, 0));
 }
 
 #[tokio::test]
@@ -127,6 +143,8 @@ async fn removing_a_bound_volume_leaves_the_users_files() {
     let mounted = store.mount("t1", 0, &bound).await.unwrap();
     assert_eq!((&mounted.path, mounted.read_only), (&share, true));
     store.release("t1").await.unwrap();
+    assert!(store.list(false)[0].idle);
+    store.forget("t1").await.unwrap();
     assert_eq!((store.list(false), share.join("file").exists()), (Vec::new(), true));
 }
 

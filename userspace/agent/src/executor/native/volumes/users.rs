@@ -31,12 +31,15 @@ impl Store {
                 _ => None,
             });
             let shim = Client::new(dir);
-            for name in configured.chain(held.iter().cloned()) {
+            for name in configured.chain(held.iter().cloned()).chain(self.names_in_task(&id)) {
                 let is_mounted = held.contains(&name) || shim.shim_lives();
                 let users = all.entry(name).or_default();
                 users.ids.insert(id.clone());
                 users.is_mounted |= is_mounted;
             }
+        }
+        for (id, name) in self.owned() {
+            all.entry(name).or_default().ids.insert(id);
         }
         all
     }
