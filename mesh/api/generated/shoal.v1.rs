@@ -10039,6 +10039,9 @@ pub struct InfoResponse {
     /// Unset without a data plane.
     #[prost(message, optional, tag = "21")]
     pub bypass: ::core::option::Option<BypassInfo>,
+    /// Why the node has its runtime. Empty before 0.4.0.
+    #[prost(string, tag = "30")]
+    pub runtime_reason: ::prost::alloc::string::String,
 }
 /// A node's tunnel bypass.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -62,7 +62,8 @@ pub enum ImagePull {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum Runtime {
-    /// The Docker Engine if its socket responds when the daemon starts; otherwise native.
+    /// The runtime that the node already has. At its first start: the Docker Engine if there is
+    /// one, otherwise native.
     #[default]
     Auto,
     /// The Docker Engine.

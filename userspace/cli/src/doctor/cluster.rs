@@ -10,6 +10,7 @@ use super::finding::{Area, Finding, Severity};
 use super::snapshot::{Snapshot, if_supported};
 use crate::client::Client;
 use crate::human::{ago, ahead};
+use crate::info::change_runtime;
 use crate::{address, network, volume};
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
@@ -81,6 +82,9 @@ fn of_node(state: &Snapshot, (node, is_fault, message): (Node, bool, String)) ->
         NodeState::Ready if node.obstacle() == Obstacle::None => {
             Area::Network.finding(severity, name, message)
         }
+        NodeState::Ready if node.obstacle() == Obstacle::NoRuntime => Area::Node
+            .finding(severity, name, message)
+            .fix(format!("Start its Docker Engine: a node keeps its runtime. {}", change_runtime("docker"))),
         NodeState::Ready => Area::Node.finding(severity, name, message),
         _ if rejoined(state, &node).is_some() => Area::Node.finding(severity, name, message).fix(format!("The host has joined again. Move this entry's volumes first, then run `shoal node rm {}`.", node.id)),
         _ => Area::Node.finding(severity, name, message).fix(format!(

@@ -27,6 +27,7 @@ pub(super) enum Area {
     Job,
     Traffic,
     Cluster,
+    Runtime,
     Name,
     Filter,
     Tasks,

@@ -5,6 +5,7 @@ use shoal_api::{InfoResponse, LocalState, ProbeManagersRequest};
 use super::finding::{Area, Finding};
 use crate::client::Client;
 use crate::human::{ago, now_ns};
+use crate::info::change_runtime;
 
 /// Why this node is not an active member.
 pub(super) fn membership(info: &InfoResponse) -> Option<Finding> {
@@ -47,6 +48,13 @@ pub(super) async fn view(
     }
     findings.extend(health(info));
     findings
+}
+
+/// Which runtime this node has, and why.
+pub(super) fn runtime(info: &InfoResponse) -> Option<Finding> {
+    let message = format!("its runtime is {}: {}", info.runtime, info.runtime_reason);
+    (!info.runtime_reason.is_empty())
+        .then(|| Area::Runtime.ok(&info.name, message).fix(change_runtime(&info.runtime)))
 }
 
 /// Why this node fails the checks of external load balancers.

@@ -48,7 +48,10 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
         client.channel().await?;
     }
     let mut findings = match info(client).await {
-        Ok(info) => examine(client, &info, args).await?,
+        Ok(info) => {
+            let runtime = local::runtime(&info).filter(|_| args.from.is_none());
+            examine(client, &info, args).await?.into_iter().chain(runtime).collect()
+        }
         Err(error) => {
             vec![Area::Daemon.error("", sentence(&error)).fix("See `systemctl status shoal`.")]
         }

@@ -76,6 +76,7 @@ pub(super) fn document(view: &View) -> Value {
         "Name": info.name,
         "ServerVersion": info.version,
         "Runtime": info.runtime,
+        "RuntimeReason": info.runtime_reason,
         "Swarm": swarm(view),
         "HeldIndex": info.held_index,
         "Dataplane": dataplane,

@@ -24,6 +24,14 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
     if !info.runtime.is_empty() {
         writeln!(out, "Runtime: {}", info.runtime)?;
     }
+    if !info.runtime_reason.is_empty() {
+        writeln!(
+            out,
+            " Reason: {}. {}",
+            info.runtime_reason,
+            super::change_runtime(&info.runtime)
+        )?;
+    }
     writeln!(out, "Swarm: {}", view.state())?;
     let is_member = !matches!(info.state(), LocalState::Inactive | LocalState::Locked);
     if is_member {
@@ -139,6 +147,15 @@ Data plane:
 Counters:
  no_backend: 2 packets, 120 bytes
 ";
+
+    #[test]
+    fn the_runtime_comes_with_its_reason_and_the_way_to_change_it() {
+        let (runtime, runtime_reason) = ("native".into(), "as configured".into());
+        let info = InfoResponse { runtime, runtime_reason, ..InfoResponse::default() };
+        let shown = text(&View { info, ..View::default() });
+        let expected = "native\n Reason: as configured. To change it, set runtime = \"docker\" in";
+        assert!(shown.contains(expected), "{shown}");
+    }
 
     #[test]
     fn a_manager_tells_of_the_whole_cluster() {

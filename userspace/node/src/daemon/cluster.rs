@@ -187,6 +187,11 @@ impl Cluster {
         self.0.runtime.to_string()
     }
 
+    /// Why the node has that runtime.
+    pub fn runtime_reason(&self) -> &'static str {
+        self.0.runtime.reason
+    }
+
     /// What the managers are told about this machine.
     fn description(&self) -> NodeDescription {
         NodeDescription { runtime: self.runtime(), ..host::description(&self.0.config) }

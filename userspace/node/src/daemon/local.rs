@@ -319,6 +319,7 @@ impl Service for Local {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             name: self.cluster.name(),
             runtime: self.cluster.runtime(),
+            runtime_reason: self.cluster.runtime_reason().to_owned(),
             ..InfoResponse::default()
         };
         let MembershipView {
