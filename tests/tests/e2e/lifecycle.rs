@@ -97,29 +97,26 @@ fn five_managers_lose_two_and_write_on_lose_three_and_forward_on_and_come_back_b
     cluster.must(create_empty(&cluster, &left[0], "after-force"));
     acknowledged.insert("after-force".to_owned());
 
-    // The others come back as workers, with their tasks: two at a time, since three of them would
-    // be the old cluster again, and each is a manager of that until it has heard of the new one.
+    // The others come back as workers, with their tasks, though they are a majority of the old
+    // cluster.
     let back: Vec<&String> = hosts.iter().filter(|host| **host != left[0]).collect();
-    for (pair, all_ready) in back.chunks(2).zip([3, 5]) {
-        for host in pair {
-            cluster.must(lab.start(host));
-        }
-        cluster.wait("the hosts to be ready, one of them a manager", 60, || {
-            let nodes = nodes(&cluster, &left[0])?;
-            let ready = nodes.iter().filter(|node| node["Status"] == "Ready").count();
-            let managers = nodes.iter().filter(|node| node["ManagerStatus"] != "").count();
-            let stand = (ready, managers) == (all_ready, 1);
-            ensure!(stand, "{ready} ready, {managers} managers: {nodes:?}");
+    for host in &back {
+        cluster.must(lab.start(host));
+    }
+    cluster.wait("the hosts to be ready, one of them a manager", 60, || {
+        let nodes = nodes(&cluster, &left[0])?;
+        let ready = nodes.iter().filter(|node| node["Status"] == "Ready").count();
+        let managers = nodes.iter().filter(|node| node["ManagerStatus"] != "").count();
+        ensure!((ready, managers) == (5, 1), "{ready} ready, {managers} managers: {nodes:?}");
+        Ok(())
+    });
+    for host in back {
+        cluster.wait("the host to know that it is a worker", 30, || {
+            let output = lab.shoal_output(host, &["node", "ls"])?;
+            let text = String::from_utf8_lossy(&output.stderr).into_owned();
+            ensure!(text.contains("Worker nodes can't be used"), "{host}: {text}");
             Ok(())
         });
-        for host in pair {
-            cluster.wait("the host to know that it is a worker", 30, || {
-                let output = lab.shoal_output(host, &["node", "ls"])?;
-                let text = String::from_utf8_lossy(&output.stderr).into_owned();
-                ensure!(text.contains("This node is not a swarm manager"), "{host}: {text}");
-                Ok(())
-            });
-        }
     }
     let still = cluster.wait("five tasks and no more", 30, || {
         let still: BTreeSet<String> = lab.tasks().into_iter().map(|task| task.id).collect();

@@ -102,9 +102,9 @@ fn notice(recovery: &Recovery, own_id: &str) -> String {
         false => "It becomes a worker when it reaches a new manager; promote it there.",
     };
     format!(
-        "This manager has stopped, because the cluster was recovered by force on node {node_id} \
-         ({addr}) at {}. Its tasks and its state are kept. {next} To continue from this manager's \
-         state instead, use \"shoal init --force-new-cluster\" here.",
+        "This node is not a swarm manager any more, because the cluster was recovered by force on \
+         node {node_id} ({addr}) at {}. Its tasks and its state are kept. {next} To continue from \
+         this node's state instead, use \"shoal init --force-new-cluster\" here.",
         date(*at)
     )
 }
