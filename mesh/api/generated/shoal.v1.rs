@@ -27,6 +27,8 @@ pub enum ErrorReason {
     CanaryFailed = 16,
     /// A running task listens on none of its target ports, but on another one or on the loopback.
     WrongTargetPort = 17,
+    /// A member of a clustered service may be stopped when more of the others are available.
+    MembersUnavailable = 30,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -53,6 +55,7 @@ impl ErrorReason {
             Self::OutOfMemory => "ERROR_REASON_OUT_OF_MEMORY",
             Self::CanaryFailed => "ERROR_REASON_CANARY_FAILED",
             Self::WrongTargetPort => "ERROR_REASON_WRONG_TARGET_PORT",
+            Self::MembersUnavailable => "ERROR_REASON_MEMBERS_UNAVAILABLE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -76,6 +79,7 @@ impl ErrorReason {
             "ERROR_REASON_OUT_OF_MEMORY" => Some(Self::OutOfMemory),
             "ERROR_REASON_CANARY_FAILED" => Some(Self::CanaryFailed),
             "ERROR_REASON_WRONG_TARGET_PORT" => Some(Self::WrongTargetPort),
+            "ERROR_REASON_MEMBERS_UNAVAILABLE" => Some(Self::MembersUnavailable),
             _ => None,
         }
     }
@@ -675,6 +679,9 @@ pub struct TaskSpec {
     /// Only with `attached_container`.
     #[prost(enumeration = "EngineNetworks", tag = "11")]
     pub engine_networks: i32,
+    /// With start-first, the task may write to its volumes while the one that it replaces does.
+    #[prost(bool, tag = "20")]
+    pub volume_overlap: bool,
 }
 /// How an update replaces tasks.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -1793,6 +1800,12 @@ pub struct UpdateStatus {
     /// Why it was rolled back.
     #[prost(enumeration = "ErrorReason", tag = "10")]
     pub reason: i32,
+    /// The unavailable members that it waits for, in words. Empty if it waits for none.
+    #[prost(string, tag = "11")]
+    pub awaited_members: ::prost::alloc::string::String,
+    /// It does not wait for unavailable members.
+    #[prost(bool, tag = "12")]
+    pub forced: bool,
 }
 /// A service's address on one of its networks. Connections to it, on any port, reach one of the
 /// service's tasks.
@@ -1881,6 +1894,12 @@ pub struct Service {
     pub virtual_ips: ::prost::alloc::vec::Vec<VirtualIp>,
     #[prost(message, optional, tag = "12")]
     pub last_scaling: ::core::option::Option<Scaling>,
+    /// The slots that a user has stopped, in rising order. They count as replicas, and get no task.
+    #[prost(uint64, repeated, tag = "20")]
+    pub stopped_slots: ::prost::alloc::vec::Vec<u64>,
+    /// The slots that a user has started or restarted, until the orchestrator has created their task.
+    #[prost(uint64, repeated, tag = "21")]
+    pub restarting_slots: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskStatus {
@@ -3450,6 +3469,10 @@ pub struct UpdateServiceRequest {
     /// Resumes a paused update or rollback, even though `spec` does not change the tasks.
     #[prost(bool, tag = "7")]
     pub resume: bool,
+    /// The update, rollback or rebalance does not wait for unavailable members. Raising the spec's
+    /// `force_update` has the same effect.
+    #[prost(bool, tag = "8")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateServiceResponse {
@@ -3729,6 +3752,24 @@ pub struct UpdateTaskRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateTaskResponse {}
+/// Stops, starts or restarts the task in one slot of a replicated service.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateSlotRequest {
+    #[prost(string, tag = "1")]
+    pub service_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub slot: u64,
+    #[prost(enumeration = "SlotAction", tag = "3")]
+    pub action: i32,
+    /// Stops a member even though too many others are unavailable.
+    #[prost(bool, tag = "4")]
+    pub force: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateSlotResponse {
+    #[prost(message, optional, tag = "1")]
+    pub service: ::core::option::Option<Service>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateAddressRequest {
     #[prost(message, optional, tag = "1")]
@@ -3840,6 +3881,9 @@ pub struct BeginVolumeMove {
     /// Only checks the move, and responds with the copies that it would take.
     #[prost(bool, tag = "3")]
     pub dry_run: bool,
+    /// Stops a member even though too many others are unavailable.
+    #[prost(bool, tag = "8")]
+    pub force: bool,
 }
 /// The copies that were changed: volumes that one task mounts are moved and abandoned together.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3920,6 +3964,38 @@ pub struct Event {
     /// Who made the change, as `NAME@NODE`. Empty if the cluster did.
     #[prost(string, tag = "4")]
     pub user: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SlotAction {
+    /// Gives the slot a task, unless it has one.
+    Start = 0,
+    /// Stops its task, and keeps the slot without one.
+    Stop = 1,
+    /// Stops its task, and then starts a new one.
+    Restart = 2,
+}
+impl SlotAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Start => "SLOT_ACTION_START",
+            Self::Stop => "SLOT_ACTION_STOP",
+            Self::Restart => "SLOT_ACTION_RESTART",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SLOT_ACTION_START" => Some(Self::Start),
+            "SLOT_ACTION_STOP" => Some(Self::Stop),
+            "SLOT_ACTION_RESTART" => Some(Self::Restart),
+            _ => None,
+        }
+    }
 }
 /// What a move does about a copy that its target has already.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4359,6 +4435,30 @@ pub mod control_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("shoal.v1.Control", "UpdateTask"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn update_slot(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateSlotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateSlotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/UpdateSlot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "UpdateSlot"));
             self.inner.unary(req, path, codec).await
         }
         pub async fn find(
@@ -5016,6 +5116,13 @@ pub mod control_server {
             request: tonic::Request<super::UpdateTaskRequest>,
         ) -> std::result::Result<
             tonic::Response<super::UpdateTaskResponse>,
+            tonic::Status,
+        >;
+        async fn update_slot(
+            &self,
+            request: tonic::Request<super::UpdateSlotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateSlotResponse>,
             tonic::Status,
         >;
         async fn find(
@@ -5776,6 +5883,51 @@ pub mod control_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = UpdateTaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Control/UpdateSlot" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateSlotSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::UpdateSlotRequest>
+                    for UpdateSlotSvc<T> {
+                        type Response = super::UpdateSlotResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateSlotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::update_slot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateSlotSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7236,6 +7388,9 @@ pub struct RouteBackend {
     /// As in `TaskSpec`.
     #[prost(string, tag = "18")]
     pub external_backend: ::prost::alloc::string::String,
+    /// The task is a member of a clustered service, so its address never leads to another task.
+    #[prost(bool, tag = "19")]
+    pub has_identity: bool,
 }
 /// Names by which tasks on the same network find a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12451,7 +12606,7 @@ pub struct ManagerAddress {
 pub struct Write {
     #[prost(
         oneof = "write::Write",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 30"
     )]
     pub write: ::core::option::Option<write::Write>,
 }
@@ -12507,6 +12662,8 @@ pub mod write {
         UpdateVolumeLocation(super::UpdateVolumeLocationRequest),
         #[prost(message, tag = "24")]
         UpdateTask(super::UpdateTaskRequest),
+        #[prost(message, tag = "30")]
+        UpdateSlot(super::UpdateSlotRequest),
     }
 }
 /// An update of the cluster, with the random values that the leader has drawn for it.

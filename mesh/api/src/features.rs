@@ -83,6 +83,8 @@ impl Feature {
         Self { name: "a container with ports or a local network", level: 5 };
     /// `task drain`.
     pub const TASK_DRAIN: Self = Self { name: "task drain", level: 5 };
+    /// Stopping, starting and restarting one slot. Only managers need to know that.
+    pub const SLOT_ACTIONS: Self = Self { name: "stopping or starting a task", level: 6 };
 
     /// The newest feature that a service's spec begins to use, or uses differently.
     #[must_use]
@@ -110,6 +112,7 @@ impl Feature {
             Self::TUNNEL_BYPASS,
             Self::ADDRESS_POOLS,
             Self::DENY_LISTS,
+            Self::SLOT_ACTIONS,
             Self::ENGINE_NETWORKS,
         ]
         .contains(&self);

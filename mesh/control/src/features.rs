@@ -64,6 +64,7 @@ pub fn check_features(
             request.spec.as_ref().filter(|spec| spec.is_encrypted()).map(|_| Feature::ENCRYPTION)
         }
         Write::UpdateTask(request) if request.drained => Some(Feature::TASK_DRAIN),
+        Write::UpdateSlot(_) => Some(Feature::SLOT_ACTIONS),
         Write::CreateAddress(_) => Some(Feature::ADDRESS),
         Write::Attach(write) => {
             let spec = write.request.as_ref().and_then(|it| it.spec.as_deref());

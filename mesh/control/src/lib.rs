@@ -36,6 +36,7 @@ mod features;
 mod id;
 mod ipam;
 mod log;
+mod members;
 mod nodes;
 mod orchestrator;
 mod reconcilers;

@@ -435,6 +435,18 @@ pub enum Refusal {
     /// Draining the task would have no effect.
     #[error("cannot drain task {task}: {why}")]
     NoDrain { task: String, why: &'static str },
+    /// Only the slots of replicated services can be stopped and started.
+    #[error(
+        "service {service} is not in replicated mode, so its tasks cannot be stopped or started \
+         one by one: `shoal service update --force {service}` replaces all of them"
+    )]
+    NoSlots { service: String },
+    /// More members would be unavailable than the service's update parallelism allows.
+    #[error(
+        "{member} cannot stop while other members are unavailable: {others}. Recover them first, \
+         or use --force"
+    )]
+    MembersUnavailable { member: String, others: String },
     /// The update cannot wait beside the stable version.
     #[error("cannot update service {service} as a canary: {why}, or use --canary none")]
     CanaryImpossible { service: String, why: &'static str },
@@ -482,6 +494,7 @@ impl Refusal {
             }
             Self::DataPathFamily { .. } => ErrorReason::DataPathFamily,
             Self::DataPathTaken { .. } => ErrorReason::DataPathAddressInUse,
+            Self::MembersUnavailable { .. } => ErrorReason::MembersUnavailable,
             _ => ErrorReason::Unspecified,
         }
     }
@@ -538,6 +551,8 @@ impl Refusal {
             | Self::Volume(_)
             | Self::NoRebalance { .. }
             | Self::NoDrain { .. }
+            | Self::NoSlots { .. }
+            | Self::MembersUnavailable { .. }
             | Self::UpdatePaused { .. }
             | Self::NoCanary { .. }
             | Self::CanaryUnproven { .. }

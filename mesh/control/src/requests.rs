@@ -14,7 +14,7 @@ use crate::nodes::membership::{self, Reachable};
 use crate::reconcilers::canary;
 use crate::refusal::Refusal;
 use crate::writes::{
-    addresses, attached, cluster, deny_list, networks, rebalance, secrets, task_drain,
+    addresses, attached, cluster, deny_list, networks, rebalance, secrets, slots, task_drain,
 };
 use crate::{services, volumes};
 
@@ -36,6 +36,7 @@ pub(crate) fn write(
         write::Write::UpdateService(request) => services::update(draft, request),
         write::Write::RemoveService(request) => services::remove(draft, &request),
         write::Write::UpdateTask(request) => task_drain::update(draft, request),
+        write::Write::UpdateSlot(request) => slots::update(draft, &request),
         write::Write::UpdateNode(request) => membership::update(draft, request, reachable),
         write::Write::Join(request) => membership::join(draft, request),
         write::Write::RemoveNode(request) => membership::remove(draft, &request),

@@ -110,7 +110,9 @@ pub(crate) fn update(
     let old = service.spec.clone().unwrap_or_default();
     let stands = stands_for(&old, &spec);
     let id = service.id.clone();
+    let forced = request.force || !request.rollback && force_count(&spec) > force_count(&old);
     let status = update_status(draft, &service, &spec, request.rollback);
+    let status = status.map(|status| UpdateStatus { forced, ..status });
     let (update_status, previous_spec) = if request.rollback {
         // A canary was never meant for all tasks, so no second rollback leads to it.
         (status, Some(old).filter(|_| service.stable_version().is_none()))
@@ -141,6 +143,11 @@ pub(crate) fn update(
         ..service
     });
     Ok(WriteAnswer::Service(id))
+}
+
+/// Both clients raise it for `service update --force`.
+fn force_count(spec: &ServiceSpec) -> u64 {
+    spec.task.as_ref().map_or(0, |task| task.force_update)
 }
 
 /// A service's update status and previous spec once it has a new spec, other than by a rollback.

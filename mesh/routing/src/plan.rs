@@ -516,7 +516,7 @@ impl State {
             let Some((key, planned)) = peer_key(backend).zip(plan.backends.get(number)) else {
                 continue;
             };
-            let ring = planned.service;
+            let ring = former::stand_in(backend, planned.service);
             let drains =
                 backend.state() == BackendState::Draining && plan.rings.contains_key(&ring.into());
             let state = if drains { Peer::DRAINING } else { 0 };

@@ -1,11 +1,12 @@
 //! `shoal task`, and the table of tasks that `service ps` and `node ps` print too.
 
 mod drain;
+mod slot;
 
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use shoal_api::{Node, NodeState, Service, Task, TaskState};
+use shoal_api::{Node, NodeState, Service, SlotAction, Task, TaskState};
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::resolve::resolve;
 
@@ -29,6 +30,14 @@ pub enum Verb {
     Drain(drain::Args),
     /// Send new connections to drained tasks again.
     Resume(drain::Args),
+    /// Stop the tasks of single slots, and keep those without a task until `task start`.
+    ///
+    /// A stopped slot keeps its volumes, and stays stopped through updates.
+    Stop(slot::Stop),
+    /// Start a task in slots that are stopped, or whose task has exited for good.
+    Start(slot::Slots),
+    /// Stop the tasks of single slots and start new ones, one slot after the other.
+    Restart(slot::Stop),
     /// Show details of tasks, as JSON.
     Inspect {
         /// Output format: json, or a Go template such as '{{.Status.State}}'.
@@ -100,6 +109,9 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Exec(args) => exec::run(client, args).await,
         Verb::Drain(args) => drain::run(client, args, true).await,
         Verb::Resume(args) => drain::run(client, args, false).await,
+        Verb::Stop(it) => slot::run(client, &it.slots, SlotAction::Stop, it.force).await,
+        Verb::Start(slots) => slot::run(client, &slots, SlotAction::Start, false).await,
+        Verb::Restart(it) => slot::run(client, &it.slots, SlotAction::Restart, it.force).await,
         Verb::Inspect { format, tasks: words } => {
             let mut tasks = client.tasks_and_forwarders(&[], &[]).await?;
             sort(&mut tasks);
@@ -257,7 +269,10 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
         let state = capitalized(task.state().word());
         let service = names.services.get(task.service_id.as_str());
         let is_canary = service.is_some_and(|service| service.is_canary(task));
-        let marks = Vec::from_iter(is_canary.then_some("canary").into_iter().chain(task.traffic()));
+        let is_stopped = !is_older && service.is_some_and(|it| it.is_slot_stopped(task.slot));
+        let marks =
+            [is_canary.then_some("canary"), is_stopped.then_some("stopped"), task.traffic()];
+        let marks = Vec::from_iter(marks.into_iter().flatten());
         let mark =
             if marks.is_empty() { String::new() } else { format!(" ({})", marks.join(", ")) };
         let cells = vec![
@@ -280,6 +295,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
             ("FullID", task.id.clone().into()),
             ("Slot", task.slot.into()),
             ("Canary", is_canary.into()),
+            ("Stopped", is_stopped.into()),
             ("Traffic", task.traffic().unwrap_or_default().into()),
             ("Backend", task.external_backend().unwrap_or_default().into()),
             ("PID", status.pid.into()),

@@ -132,6 +132,8 @@ impl ServiceSpec {
         if let Some((new, old)) = task.container.as_mut().zip(old).filter(|_| !has_devices) {
             new.devices.clone_from(&old.devices);
         }
+        task.volume_overlap =
+            stored.and_then(|it| it.task.as_ref()).is_some_and(|it| it.volume_overlap);
         if task.networks.is_empty() {
             task.networks = List::to_stored(networks)?;
         }

@@ -67,7 +67,9 @@ impl ManagerLevel for Node {
 impl ManagerLevel for Service {
     fn manager_level(&self) -> u32 {
         let specs = self.spec.iter().chain(&self.previous_spec);
-        highest(specs.flat_map(|spec| Feature::begun_by(None, spec)))
+        let holds_slots = !self.stopped_slots.is_empty() || !self.restarting_slots.is_empty();
+        let of_slots = holds_slots.then_some(Feature::SLOT_ACTIONS);
+        highest(specs.flat_map(|spec| Feature::begun_by(None, spec)).chain(of_slots))
     }
 }
 

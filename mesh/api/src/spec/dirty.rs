@@ -2,9 +2,9 @@
 //!
 //! A task is replaced if its container, resources, log driver, networks, readiness check or forced
 //! update differ. The rest is read from the present spec or does not concern a running task:
-//! placement, restart policy, labels, replicas, update config, and the login for the image's
-//! registry. Ports in ingress mode are served by the nodes, so they matter only if the service gets
-//! its first or loses its last one: only then its tasks get an address, or need none.
+//! placement, restart policy, labels, replicas, update config, volume overlap, and the login for
+//! the image's registry. Ports in ingress mode are served by the nodes, so they matter only if the
+//! service gets its first or loses its last one: only then its tasks get an address, or need none.
 //!
 //! Source: `SwarmKit`, manager/orchestrator/task.go, `IsTaskDirty`, which also replaces tasks if
 //! the restart policy or any port changed.
@@ -57,7 +57,7 @@ fn essence(spec: Option<&TaskSpec>) -> TaskSpec {
     let mut spec = spec.cloned().unwrap_or_default().normalized();
     spec.networks.iter_mut().for_each(|network| network.driver_options.clear());
     let container = spec.container.map(|it| ContainerSpec { pull_options: None, ..it });
-    TaskSpec { restart: None, placement: None, container, ..spec }
+    TaskSpec { restart: None, placement: None, volume_overlap: false, container, ..spec }
 }
 
 /// * `old` - ports as a spec wants them, or as a task has them: with the host's ports chosen.
@@ -134,6 +134,7 @@ mod tests {
         check(|spec| drop(spec.labels.insert("a".into(), "b".into())), true);
         check(|spec| spec.update = Some(Default::default()), true);
         check(|spec| task(spec).restart = Some(RestartPolicy::default()), true);
+        check(|spec| task(spec).volume_overlap = true, true);
         check(|spec| task(spec).placement = Some(Placement::default()), true);
         check(|spec| task(spec).resources = Some(ResourceRequirements::default()), true);
     }

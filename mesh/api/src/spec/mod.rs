@@ -10,6 +10,7 @@ pub mod external;
 pub(crate) mod forwarder;
 pub mod labels;
 pub mod linux;
+pub(crate) mod members;
 pub(crate) mod options;
 pub(crate) mod ports;
 pub(crate) mod privileges;

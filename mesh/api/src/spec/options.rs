@@ -4,7 +4,7 @@ use crate::duration::{nanos, nanos_or_never};
 use crate::validate::client_network;
 use crate::{
     Affinity, ServiceSpec, Words as _, autoscale, balancing, deny_list, escape, external, rate,
-    readiness, schedule,
+    readiness, schedule, writers,
 };
 
 /// Reads or writes a part of the spec. Some parts must be absent when they are empty.
@@ -69,6 +69,7 @@ options! {
     "--replicas-min", 1, autoscale.min_replicas, autoscale::bound;
     "--replicas-max", 1, autoscale.max_replicas, autoscale::bound;
     "--scale-down-delay", 1, autoscale.scale_down_delay_ns, |text| nanos(text).map(Some);
+    "--volume-overlap", 6, task.volume_overlap, writers::overlap;
     // `Feature::changed` gates these, on each change.
     "--reschedule-after", 0, placement.reschedule_after_ns, |text| nanos_or_never(text).map(Some);
     "--schedule", 0, schedule.cron, schedule::cron;

@@ -43,7 +43,7 @@ impl TaskSpec {
         self.local_mounts().next().is_some()
     }
 
-    fn local_mounts(&self) -> impl Iterator<Item = &Mount> {
+    pub(super) fn local_mounts(&self) -> impl Iterator<Item = &Mount> {
         self.container.iter().flat_map(|container| &container.mounts).filter(|mount| {
             mount.r#type() == MountType::Volume
                 && !mount.source.is_empty()

@@ -4,3 +4,4 @@ pub(crate) mod files;
 pub mod local_volume;
 pub(crate) mod volume;
 pub mod volume_use;
+pub mod writers;

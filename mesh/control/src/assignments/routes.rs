@@ -411,6 +411,7 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
             canary: service.is_some_and(|service| service.is_canary(task)),
             cold: 0,
             drained: task.drained,
+            has_identity: overlay && task.has_identity(),
             not_ready,
             external_backend: task.external_backend().unwrap_or_default().to_owned(),
         };

@@ -8,7 +8,8 @@
 //!   slot goes first; [`slot_view`] says what a slot is like;
 //! * [`restart`] decides which ended tasks are replaced, and after which delay;
 //! * `dirty` decides which tasks are out of date, [`update`] replaces them, at the pace of
-//!   [`update_pace`].
+//!   [`update_pace`] and as far as [`update_members`] allows;
+//! * [`slot_actions`] stops and starts single slots at a user's word.
 //!
 //! [`cron`] begins and ends the runs of scheduled jobs. [`Forwarders`] keeps the tasks that stand
 //! for external backends.
@@ -31,10 +32,12 @@ pub(crate) mod restart;
 mod scale_down;
 mod service_pass;
 mod service_slots;
+mod slot_actions;
 mod slot_key;
 mod slot_view;
 mod task;
 mod update;
+mod update_members;
 mod update_pace;
 
 pub(crate) use cron::job_status;

@@ -255,6 +255,7 @@ fn is_quiet<K: SlotKey>(
         && task.traffic().is_none()
         && !slots.sidelined.contains(&slot)
         && slots.checked_for.is_none()
+        && !slots.awaits_members
         && (node.is_empty() || nodes.get(&node) == Some(&WELL))
         && slots.holder(slot).is_some_and(|holder| {
             holder.alone && holder.task == Id::of(&task.id) && holder.version == version_of(task)

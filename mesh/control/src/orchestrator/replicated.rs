@@ -55,6 +55,7 @@ impl Role for Replicated {
 
 /// Fills free slots or empties filled ones, until there are as many as the spec says.
 fn fill(pass: &mut ServicePass<'_, '_, u64>) {
+    pass.follow_slot_actions();
     let replicas = pass.service.replicas();
     while pass.slots.filled() < replicas {
         if pass.is_full() {
@@ -79,6 +80,10 @@ fn fill(pass: &mut ServicePass<'_, '_, u64>) {
         let next = expendable.find(may_go).or_else(|| pass.slots.next_to_remove().filter(may_go));
         let next = next.or_else(|| pass.slots.holders().map(|(slot, _)| slot).filter(may_go).max());
         let Some(slot) = next else { return };
+        if pass.is_full() {
+            return;
+        }
+        pass.forget_actions(slot);
         if !pass.empty(slot) {
             return;
         }

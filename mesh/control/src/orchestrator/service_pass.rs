@@ -125,6 +125,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             for task in tasks.iter().filter(|task| task.state() != TaskState::Complete) {
                 self.want(slot, task, TaskState::Shutdown);
             }
+        } else if self.service.is_slot_stopped(slot.number()) {
+            for task in &tasks {
+                self.want(slot, task, TaskState::Shutdown);
+            }
         } else if self.service.stable_version().is_some() {
             self.keep_apart(slot, tasks);
         } else {
@@ -203,9 +207,13 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
                 false => self.want(slot, old, TaskState::Shutdown),
             };
         }
+        // An older leader may have told the head to start beside the volume's writer.
+        let is_held = head.desired_state() == TaskState::Running
+            && !head.state().is_terminal()
+            && head.excludes(old);
         match Fate::of(self.draft, old) {
             // The head would wait for ever for the one that waits for it.
-            Fate::Stays if waits_for_its_service(head) => {
+            Fate::Stays if is_held || waits_for_its_service(head) => {
                 self.want(slot, old, TaskState::Shutdown);
             }
             Fate::Stays if old.state() == TaskState::Running => self.make_room(slot, old, head),

@@ -101,6 +101,8 @@ pub(crate) struct ServiceSlots<K> {
     due: BTreeSet<(Timestamp, K)>,
     /// When the update must go on.
     pub(crate) update_at: Option<Timestamp>,
+    /// The update waits for unavailable members, so every change of a task needs a pass.
+    pub(crate) awaits_members: bool,
     /// For each version of tasks, whether they are up to date under the spec version `judged_for`.
     pub(crate) verdicts: BTreeMap<u64, bool>,
     judged_for: u64,
@@ -139,6 +141,7 @@ impl<K: SlotKey> Default for ServiceSlots<K> {
             timers: BTreeMap::new(),
             due: BTreeSet::new(),
             update_at: None,
+            awaits_members: false,
             verdicts: BTreeMap::new(),
             judged_for: 0,
             had_canaries: false,

@@ -16,7 +16,10 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Stores what the slot is like now, so that the next search finds it.
     pub(crate) fn settle(&mut self, slot: K) {
         let tasks = self.tasks_of(slot);
-        let holder = self.holder_of(&tasks);
+        let holder = match self.service.is_slot_stopped(slot.number()) {
+            true => Some(Holder::stopped(&self.service)),
+            false => self.holder_of(&tasks),
+        };
         if !K::MOVES && holder.is_none() && self.slots.holder(slot).is_some() {
             self.slots.unchecked.insert(slot);
         }

@@ -40,7 +40,7 @@ use crate::writes::{networks, secrets};
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// Continues the service's update, or begins one if slots are out of date.
     pub(crate) fn update(&mut self) {
-        self.slots.update_at = None;
+        (self.slots.update_at, self.slots.awaits_members) = (None, false);
         let status = self.status();
         match status.state() {
             UpdateState::Paused | UpdateState::RollbackPaused => return,
@@ -123,12 +123,15 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     }
 
     /// In which order tasks are replaced. On the host's own network, both would listen on the same
-    /// ports.
+    /// ports, and a volume with one writer would have two.
     pub(super) fn order(&self, config: &UpdateConfig) -> UpdateOrder {
-        let spec = self.service.spec.as_ref();
-        match spec.and_then(ServiceSpec::predefined_network) {
-            Some(Predefined::Host) => UpdateOrder::StopFirst,
-            _ => config.order(),
+        let excludes_overlap = |spec: &ServiceSpec| {
+            spec.predefined_network() == Some(Predefined::Host)
+                || spec.single_writer_volume().is_some()
+        };
+        match self.service.spec.as_ref().is_some_and(excludes_overlap) {
+            true => UpdateOrder::StopFirst,
+            false => config.order(),
         }
     }
 
@@ -183,6 +186,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             UpdateState::RollbackStarted => UpdateState::RollbackPaused,
             _ => UpdateState::Paused,
         };
+        let status = UpdateStatus { awaited_members: String::new(), ..status };
         self.set_status(UpdateStatus { state: state.into(), message, reason: 0, ..status });
     }
 
@@ -213,6 +217,8 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             failed: 0,
             stable_version: 0,
             previous_version: 0,
+            // The user has forced the update, not its rollback.
+            forced: false,
             ..self.status()
         });
         self.put(service);
@@ -231,7 +237,9 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         };
         let completed_at_ns = self.draft.now().nanos();
         let message = message.into();
-        let status = UpdateStatus { message, completed_at_ns, stable_version: 0, ..status };
+        let awaited_members = String::new();
+        let status =
+            UpdateStatus { message, completed_at_ns, stable_version: 0, awaited_members, ..status };
         self.set_status(UpdateStatus { state: state.into(), ..status });
     }
 
@@ -239,12 +247,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         self.service.update_status.clone().unwrap_or_default()
     }
 
-    fn set_status(&mut self, status: UpdateStatus) {
+    pub(super) fn set_status(&mut self, status: UpdateStatus) {
         let update_status = Some(status);
         self.put(Service { update_status, ..Service::clone(&self.service) });
     }
 
-    fn put(&mut self, service: Service) {
+    pub(super) fn put(&mut self, service: Service) {
         self.draft.put(service.clone());
         self.service = service.into();
     }

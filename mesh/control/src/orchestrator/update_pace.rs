@@ -8,6 +8,8 @@
 //!   serve on. Afterwards these stop as soon as the update goes on to the next slots.
 //! * With `stop-first`, the last running task of a former spec stays until a new task has run for
 //!   `monitor`, or all have failed and the update tolerates that.
+//! * In a clustered service, too, no other slots are begun with until a new task has run for
+//!   `monitor`. Its unavailable members count as well: see [`super::update_members`].
 //! * With a slow start, a slot is in the update until its new task has its whole share. With
 //!   `start-first`, the old task serves the rest meanwhile.
 //! * When no slot is in the update any more, it waits for failures for `monitor` before it is
@@ -41,9 +43,20 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         let most = config.slots_at_once();
         let mut busy =
             if most == u64::MAX { 0 } else { self.slots.in_update(version, since, most) };
+        let mut members = None;
         while busy < most {
-            let Some(slot) = self.next_outdated() else { break };
+            let Some(mut slot) = self.next_outdated() else { break };
+            members = members.or_else(|| self.unavailable_members(slot));
+            if let Some(unavailable) = &mut members {
+                let Some(member) = self.next_member(slot, unavailable) else {
+                    self.slots.update_at = unavailable.next_steady();
+                    return self.await_members(Some(unavailable));
+                };
+                unavailable.note_stopped(member.number());
+                slot = member;
+            }
             if self.is_held_back(slot, &config) {
+                self.await_members(None);
                 // Without a deadline, a task that still starts causes the next pass.
                 let ran = self.slots.ran_after(version, (now - config.monitor()).nanos());
                 self.slots.update_at = ran.map(|ran| Timestamp(ran) + config.monitor());
@@ -55,6 +68,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             self.replace(slot, &config);
             busy += 1;
         }
+        self.await_members(None);
         let waits = self.slots.starting(version).is_some() || self.next_outdated().is_some();
         let at = if waits {
             // The next slot may follow when an earlier one has been running for the pause.
@@ -97,11 +111,9 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// How long a new task must run before the update goes on to the next slot.
     fn time_to_next(&self, config: &UpdateConfig) -> Duration {
         let pause = config.delay().max(self.slow_start());
-        if self.order(config) == UpdateOrder::StartFirst && !self.is_proven(config) {
-            pause.max(config.monitor())
-        } else {
-            pause
-        }
+        let is_careful = self.order(config) == UpdateOrder::StartFirst
+            || self.service.has_members() && !self.status().rebalances;
+        if is_careful && !self.is_proven(config) { pause.max(config.monitor()) } else { pause }
     }
 
     fn slow_start(&self) -> Duration {

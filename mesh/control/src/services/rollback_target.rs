@@ -94,6 +94,9 @@ fn task(target: &mut TaskSpec, old: &TaskSpec, new: &TaskSpec) {
     if old.restart != new.restart {
         target.restart = new.restart;
     }
+    if old.volume_overlap != new.volume_overlap {
+        target.volume_overlap = new.volume_overlap;
+    }
     merge(&mut target.placement, [&old.placement, &new.placement], |target, old, new| {
         carry!(target, old, new, Placement {
             preferences, max_replicas, reschedule_after_ns

@@ -87,7 +87,7 @@ impl<'a> Unfinished<'a> {
             slots: 0,
             failed: 0,
             reason: 0,
-            ..*self.status
+            ..self.status.clone()
         }
     }
 

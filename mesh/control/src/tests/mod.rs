@@ -20,9 +20,11 @@ mod ingress;
 mod jobs;
 mod last_old_task;
 mod long_life;
+mod members;
 mod membership;
 mod networks;
 mod node_input;
+mod one_writer;
 mod outages;
 mod paused;
 mod ports;
@@ -41,6 +43,7 @@ mod secrets;
 mod service_status;
 mod sessions;
 mod silence;
+mod slot_actions;
 mod slow_start;
 mod start_first;
 mod start_first_capacity;
@@ -295,6 +298,7 @@ impl Bed {
             rebalance: false,
             promote: false,
             resume: false,
+            force: false,
         }))
     }
 

@@ -61,6 +61,7 @@ fn a_stale_version_is_out_of_sequence() {
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     };
     let write = write::Write::UpdateService(stale);
     bed.check_refused(write, RefusalKind::OutOfSequence, "update out of sequence");
@@ -80,6 +81,7 @@ fn of_two_updates_from_one_version_in_one_step_one_holds() {
             rebalance: false,
             promote: false,
             resume: false,
+            force: false,
         };
         let write = shoal_api::Write { write: Some(write::Write::UpdateService(request)) };
         crate::Input::Write { id, write }
@@ -183,6 +185,7 @@ fn rollback(bed: &Bed, name: &str) -> write::Write {
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     })
 }
 

@@ -152,6 +152,7 @@ fn what_a_service_refers_to_must_be_there_and_stays() {
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     };
     bed.check_refused(write::Write::UpdateService(back), invalid, "secret not found: key");
 }

@@ -333,6 +333,7 @@ fn a_rollback_by_hand_goes_by_the_rollback_s_own_config() {
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     };
     bed.write(write::Write::UpdateService(request)).unwrap();
     let version = bed.service("web").spec_version;

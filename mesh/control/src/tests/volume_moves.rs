@@ -37,6 +37,7 @@ impl Bed {
             target_node_id: to.into(),
             existing: existing.into(),
             dry_run: false,
+            force: false,
         };
         self.act(from, Action::BeginMove(wish))?;
         Ok(self.store.copy_on("data", from).unwrap().moving.clone().unwrap().id)

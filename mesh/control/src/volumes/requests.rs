@@ -150,6 +150,9 @@ fn begin(
         }
         check_users(draft, copy, &target)?;
         check_existing(draft, &copy.name, &target, wish.existing())?;
+        if !wish.force {
+            crate::members::check_move(draft, copy)?;
+        }
     }
     if wish.dry_run {
         return Ok(group.iter().map(|copy| copy.id.clone()).collect());

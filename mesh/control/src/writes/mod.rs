@@ -7,5 +7,6 @@ pub(crate) mod deny_list;
 pub(crate) mod networks;
 pub(crate) mod rebalance;
 pub(crate) mod secrets;
+pub(crate) mod slots;
 pub(crate) mod task_drain;
 pub(crate) mod warnings;

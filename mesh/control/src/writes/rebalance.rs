@@ -11,17 +11,26 @@ use crate::refusal::Refusal;
 use crate::{scheduler, services};
 
 /// Begins a rebalance. One moves as many tasks as fit in a batch; the service's update status says
-/// how many. It leaves the service as it is if none has to move.
+/// how many. It leaves the service as it is if none has to move. With `force`, one that waits for
+/// unavailable members goes on instead.
 pub(crate) fn begin(
     draft: &mut Draft<'_>,
     request: &UpdateServiceRequest,
 ) -> Result<WriteAnswer, Refusal> {
     let service = services::find(draft, &request.service_id)?;
-    if let Some(why) = obstacle(&service) {
+    let waiting = service.update_status.clone();
+    let waiting = waiting.filter(|it| request.force && it.rebalances && it.member_wait().is_some());
+    if let Some(why) = obstacle(&service).filter(|_| waiting.is_none()) {
         return Err(Refusal::NoRebalance { service: service.name().to_owned(), why });
     }
     if service.version() != request.version || !draft.has_room() {
         return Err(Refusal::OutOfSequence);
+    }
+    let id = service.id.clone();
+    if let Some(status) = waiting {
+        let update_status = Some(UpdateStatus { forced: true, ..status });
+        draft.put(Service { update_status, ..service });
+        return Ok(WriteAnswer::Service(id));
     }
     let mut slots = 0;
     for task in scheduler::surplus(draft, &service, BATCH_OBJECTS) {
@@ -31,7 +40,6 @@ pub(crate) fn begin(
         draft.edit_task(&task, |task| task.surplus = true);
         slots += 1;
     }
-    let id = service.id.clone();
     if slots > 0 {
         let status = UpdateStatus {
             state: UpdateState::Updating.into(),
@@ -39,6 +47,7 @@ pub(crate) fn begin(
             message: "rebalance in progress".into(),
             slots,
             rebalances: true,
+            forced: request.force,
             ..UpdateStatus::default()
         };
         draft.put(Service { update_status: Some(status), ..service });

@@ -4,7 +4,10 @@
 //! not depend on the leader's release.
 
 use shoal_api::access::{self, banned_nodes_warning, hostnames};
-use shoal_api::{Network, Node, NodeState, Service, ServiceSpec, constraint};
+use shoal_api::{
+    Network, Node, NodeState, Predefined, Service, ServiceSpec, UpdateOrder, UpdateState,
+    UpdateStatus, constraint, dirty,
+};
 
 use crate::store::Store;
 use crate::volumes;
@@ -18,6 +21,8 @@ pub fn service_warnings(store: &Store, before: Option<&ServiceSpec>, now: &Servi
     let mut warnings = access::warnings(before, spec);
     warnings.extend(filters_on_nodes(store, before, spec));
     warnings.extend(volumes::service_warnings(store, before, now));
+    warnings.extend(of_start_first(before, now));
+    warnings.extend(now.member_wait().map(|wait| format!("service {}: {wait}", spec.name)));
     warnings.extend(now.paused_warning());
     warnings
 }
@@ -34,6 +39,45 @@ pub fn network_warnings(store: &Store, network: &Network) -> Vec<String> {
             network.subnet
         )
     }))
+}
+
+/// What start-first means for a service's data: said when that changes, and for each update that
+/// does not get the order that it asks for.
+fn of_start_first(before: Option<&ServiceSpec>, now: &Service) -> Option<String> {
+    let spec = now.spec.as_ref()?;
+    let text = start_first_effect(spec)?;
+    let config = match now.update_status.as_ref().map(UpdateStatus::state) {
+        Some(UpdateState::RollbackStarted) => spec.rollback_config(),
+        _ => spec.update_config(),
+    };
+    let is_overruled = config.order() == UpdateOrder::StartFirst
+        && spec.single_writer_volume().is_some()
+        && before.is_some_and(|old| !dirty::stands_for(old, spec));
+    let is_new = before.and_then(start_first_effect).is_none_or(|known| known != text);
+    (is_overruled || is_new).then(|| format!("service {}: {text}", spec.name))
+}
+
+fn start_first_effect(spec: &ServiceSpec) -> Option<String> {
+    let orders = [spec.update_config().order(), spec.rollback_config().order()];
+    let starts_first = orders.contains(&UpdateOrder::StartFirst)
+        && spec.predefined_network() != Some(Predefined::Host)
+        && !spec.mode().is_job();
+    if !starts_first || spec.task.as_ref()?.volume_overlap {
+        return None;
+    }
+    if let Some(volume) = spec.single_writer_volume() {
+        return Some(format!(
+            "its old task stops first despite start-first, because both tasks would write to \
+             volume {volume}. If that is safe, set the label shoal.volume-overlap=allow"
+        ));
+    }
+    let shared = Vec::from_iter(spec.passed_on_mounts()).join(" and ");
+    (!shared.is_empty()).then(|| {
+        format!(
+            "with start-first, an old task and its replacement write to {shared} at the same \
+             time. A database needs stop-first"
+        )
+    })
 }
 
 /// Names the nodes that do not enforce a service's filters, and those that it bans.

@@ -40,8 +40,11 @@ pub fn check(world: &mut World) {
         let service = world.store.service(&service.id).expect("it stays").clone();
         let running = count(&world.store, &service.id);
         let config = service.spec.as_ref().and_then(|spec| spec.update).unwrap_or_default();
-        // Where no node has room for one more task of the service, the old one makes room.
+        // Where no node has room for one more task of the service, the old one makes room. And
+        // one with a volume of its own stops first.
+        let has_volume = |task: &std::sync::Arc<Task>| runs(task) && oracle::is_bound(task);
         let keeps = config.order() == UpdateOrder::StartFirst
+            && !world.store.tasks_of_service(&service.id).any(has_volume)
             && oracle::placement(&service).max_replicas == 0
             && !oracle::reserves(&service);
         let at_once = match config.parallelism {
@@ -104,6 +107,7 @@ fn change(world: &mut World, service: &Service, edit: impl FnOnce(&mut Service))
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     }));
 }
 

@@ -78,6 +78,7 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
                 rebalance: false,
                 promote: false,
                 resume: false,
+                force: false,
             })
         }
     })
@@ -99,6 +100,7 @@ pub fn edit_paused(store: &Store, dice: &mut Dice) -> Option<Write> {
         version: service.version(),
         spec: Some(ServiceSpec { task, ..spec }),
         resume: dice.one_in(12),
+        force: false,
         ..UpdateServiceRequest::default()
     }))
 }

@@ -107,7 +107,12 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
     let (target_node_id, existing) = (dice.of(&nodes).id.clone(), ExistingCopy::Replace.into());
     Some(request(
         copy,
-        Action::BeginMove(BeginVolumeMove { target_node_id, existing, dry_run: false }),
+        Action::BeginMove(BeginVolumeMove {
+            target_node_id,
+            existing,
+            dry_run: false,
+            force: false,
+        }),
     ))
 }
 

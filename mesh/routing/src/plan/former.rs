@@ -3,6 +3,8 @@
 //! For a minute, new connections to one go to its service's other tasks. Those connections may last
 //! much longer, so the address is kept for a day, or until a new task gets it. Each node remembers
 //! what it has seen by itself; managers give addresses out in turn, so reuse comes late.
+//!
+//! The address of a task with an identity refuses connections instead.
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
@@ -19,6 +21,12 @@ const LED_FOR: Duration = Duration::from_mins(1);
 const KEPT_FOR: Duration = Duration::from_hours(24);
 /// Beyond so many addresses, the oldest are forgotten: each costs every plan time.
 const KEPT_MAX: usize = 4_096;
+
+/// The ring whose tasks may answer at a backend's address, given that of its service; 0 for none.
+/// It is 0 while the task runs, too: a daemon that starts takes ended tasks' rings from the kernel.
+pub(super) fn stand_in(backend: &RouteBackend, ring: u16) -> u16 {
+    if backend.has_identity { 0 } else { ring }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Former(BTreeMap<PeerKey, Ended>);
@@ -44,7 +52,7 @@ impl Former {
         let Some(key) = peer_key(old) else { return };
         let service = old.names.as_ref().and_then(|names| names.service.first());
         let ended = Ended {
-            ring: u16::try_from(old.service).unwrap_or_default(),
+            ring: stand_in(old, u16::try_from(old.service).unwrap_or_default()),
             service: Some(service.cloned().unwrap_or_default()),
             since: None,
             state: Peer::ENDED,

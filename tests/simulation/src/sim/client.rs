@@ -61,6 +61,7 @@ pub(super) async fn run(world: Arc<World>, number: u32) {
                     rebalance: false,
                     promote: false,
                     resume: false,
+                    force: false,
                 };
                 let write = write::Write::UpdateService(request);
                 ask(&world, number, host, &name, Op::Update(from, mark), write).await;

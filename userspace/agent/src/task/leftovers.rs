@@ -16,7 +16,6 @@ use crate::executor::ExecutorError;
 use crate::executor::stranded::{Outcome, Stranded};
 use crate::task_state::desired_state::{DesiredState, reached};
 use crate::task_state::disk::created_at_ns;
-use crate::task_state::volumes::sources;
 
 /// How long an ended task holds up its successor while its runtime does not respond: an engine may
 /// have been uninstalled.
@@ -34,7 +33,7 @@ pub(super) enum RescueError {
 impl TaskLoop {
     /// Whether an earlier release may have given the task a volume that strands its data.
     fn may_strand(&self) -> bool {
-        !sources(&self.task).is_empty() && !self.sinks.files.is_settled(&self.task.id)
+        !self.task.written_sources().is_empty() && !self.sinks.files.is_settled(&self.task.id)
     }
 
     /// Records that the task strands no data. Without the record, it is merely examined again.
@@ -102,7 +101,8 @@ impl TaskLoop {
     fn is_superseded(&self, stranded: &Stranded) -> std::io::Result<bool> {
         let supersedes = |(other, status): &(Task, TaskStatus)| {
             other.service_name == self.task.service_name
-                && (other.slot == self.task.slot || sources(other).contains(&stranded.source))
+                && (other.slot == self.task.slot
+                    || other.written_sources().contains(&stranded.source))
                 && created_at_ns(other) > created_at_ns(&self.task)
                 && has_run(status)
         };

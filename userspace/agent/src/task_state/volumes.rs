@@ -1,15 +1,15 @@
 //! Volume locks of this node: a task and its successor never write at the same time.
 //!
 //! The managers start a successor when its predecessor has stopped, but they do not wait for ever,
-//! and of a node that was cut off they do not know. A database that two processes write to is lost,
-//! so the node itself lets a task begin only when no former task of its name has the volume.
+//! of a node that was cut off they do not know, and a leader of an older release starts it first. A
+//! database that two processes write to is lost, so the node itself holds a task back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use shoal_api::{MountType, Task};
+use shoal_api::Task;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -22,12 +22,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Volumes(Arc<Mutex<BTreeMap<String, Writer>>>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Writer {
     /// `db.1`: also the same service, removed and created again, has the same volumes.
     name: String,
     /// Names of volumes and directories of the host.
     sources: BTreeSet<String>,
+    /// Those of them that must have one writer.
+    exclusive: BTreeSet<String>,
     desired: watch::Receiver<DesiredTask>,
 }
 
@@ -38,11 +40,36 @@ pub(crate) struct VolumeGuard {
     task_id: String,
 }
 
+impl Writer {
+    fn of(task: &Task, desired: &watch::Receiver<DesiredTask>) -> Self {
+        Self {
+            name: task.name(),
+            sources: task.written_sources(),
+            exclusive: task.single_writer_volumes(),
+            desired: desired.clone(),
+        }
+    }
+
+    fn stops(&self) -> bool {
+        self.desired.borrow().state >= DesiredState::Stop
+    }
+
+    /// Whether this task must not start while the other one has its volumes. Tasks of different
+    /// names that both are to run share a volume because their services say so.
+    fn waits_for(&self, other: &Self) -> bool {
+        let contested = match (self.name == other.name, other.stops()) {
+            (true, true) => &self.sources,
+            (true, false) | (false, true) => &self.exclusive,
+            (false, false) => return false,
+        };
+        !contested.is_disjoint(&other.sources)
+    }
+}
+
 impl Volumes {
     /// Takes the volumes of a task that runs already.
     pub(crate) fn keep(&self, task: &Task, desired: &watch::Receiver<DesiredTask>) -> VolumeGuard {
-        let writer = Writer { name: task.name(), sources: sources(task), desired: desired.clone() };
-        self.0.lock().insert(task.id.clone(), writer);
+        self.0.lock().insert(task.id.clone(), Writer::of(task, desired));
         VolumeGuard { volumes: self.clone(), task_id: task.id.clone() }
     }
 
@@ -52,31 +79,34 @@ impl Volumes {
         task: &Task,
         desired: &watch::Receiver<DesiredTask>,
     ) -> VolumeGuard {
-        let (name, own) = (task.name(), sources(task));
+        let writer = Writer::of(task, desired);
         let mut is_told = false;
-        while let Some(other) = self.former_writer(&name, &own) {
+        while let Err(other) = self.try_take(&task.id, &writer) {
             if !std::mem::replace(&mut is_told, true) {
                 tracing::info!(task.id = %task.id, %other, "waiting for the task's volume to be released");
             }
             sleep(POLL_INTERVAL).await;
         }
-        self.keep(task, desired)
+        VolumeGuard { volumes: self.clone(), task_id: task.id.clone() }
     }
 
     /// The task that this one replaces, while that has one of its volumes.
     pub(crate) fn former(&self, task: &Task) -> Option<String> {
-        self.former_writer(&task.name(), &sources(task))
+        let (name, sources) = (task.name(), task.written_sources());
+        let is_former =
+            |it: &Writer| it.name == name && it.stops() && !it.sources.is_disjoint(&sources);
+        self.0.lock().iter().find(|(_, writer)| is_former(writer)).map(|(id, _)| id.clone())
     }
 
-    /// A task of this name that is to stop, and has not yet.
-    fn former_writer(&self, name: &str, sources: &BTreeSet<String>) -> Option<String> {
-        let writers = self.0.lock();
-        let is_former = |writer: &Writer| {
-            writer.name == name
-                && writer.desired.borrow().state >= DesiredState::Stop
-                && !writer.sources.is_disjoint(sources)
-        };
-        writers.iter().find(|(_, writer)| is_former(writer)).map(|(id, _)| id.clone())
+    /// Fails with the id of a task that is in the way.
+    fn try_take(&self, task_id: &str, writer: &Writer) -> Result<(), String> {
+        let mut writers = self.0.lock();
+        let mut others = writers.iter().filter(|(id, _)| *id != task_id);
+        if let Some((id, _)) = others.find(|(_, other)| writer.waits_for(other)) {
+            return Err(id.clone());
+        }
+        writers.insert(task_id.to_owned(), writer.clone());
+        Ok(())
     }
 }
 
@@ -86,17 +116,9 @@ impl Drop for VolumeGuard {
     }
 }
 
-/// What a task writes to that is there after it.
-pub(crate) fn sources(task: &Task) -> BTreeSet<String> {
-    let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
-    let mounts = container.map_or(&[][..], |container| &container.mounts).iter();
-    let lasting = mounts.filter(|mount| !mount.read_only && mount.r#type() != MountType::Tmpfs);
-    lasting.map(|mount| mount.source.clone()).filter(|source| !source.is_empty()).collect()
-}
-
 #[cfg(test)]
 mod tests {
-    use shoal_api::{ContainerSpec, Mount, TaskSpec};
+    use shoal_api::{ContainerSpec, Mount, MountType, TaskSpec};
     use tokio::time::timeout;
 
     use super::*;
@@ -128,5 +150,30 @@ mod tests {
         assert!(begins(task("new", "backup", "data")).await, "a volume may be shared");
         drop(old);
         assert!(begins(task("new", "db", "data")).await);
+    }
+
+    #[tokio::test]
+    async fn a_bound_volume_gets_no_second_writer_whatever_the_managers_say() {
+        let volumes = Volumes::default();
+        let runs =
+            DesiredTask { state: DesiredState::Run, grace: Duration::ZERO, attachments: None };
+        let (desired, of_old) = watch::channel(runs.clone());
+        let (_desired, of_new) = watch::channel(runs);
+        let bound =
+            |id, service| Task { bound_volumes: vec!["data".into()], ..task(id, service, "data") };
+        let old = volumes.keep(&bound("old", "db"), &of_old);
+        let begins = async |task: Task| {
+            timeout(POLL_INTERVAL * 3, volumes.take(&task, &of_new)).await.is_ok()
+        };
+        assert!(!begins(bound("new", "db")).await);
+        let mut allowed = bound("new", "db");
+        allowed.spec.as_mut().unwrap().volume_overlap = true;
+        assert!(begins(allowed).await);
+        assert!(begins(bound("new", "backup")).await, "services may share a volume");
+        desired.send_modify(|newest| newest.state = DesiredState::Stop);
+        assert!(!begins(Task { slot: 2, ..bound("new", "db") }).await);
+        assert!(!begins(bound("new", "renamed")).await);
+        drop(old);
+        assert!(begins(bound("new", "db")).await);
     }
 }

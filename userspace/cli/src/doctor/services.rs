@@ -17,7 +17,7 @@ pub(super) fn examine(state: &Snapshot, service: &Service) -> Vec<Finding> {
         return Vec::new();
     }
     let tasks = if service.mode().is_job() { job } else { replicas };
-    let checks = [update, tasks, running, connections];
+    let checks = [update, stopped, tasks, running, connections];
     let mut findings = Vec::from_iter(checks.iter().filter_map(|check| check(state, service)));
     findings.extend(
         service.balancing().backends.iter().filter_map(|it| backend(state, service, &it.address)),
@@ -84,6 +84,9 @@ fn update(state: &Snapshot, service: &Service) -> Option<Finding> {
             })
         }
         it if !it.is_unfinished() => None,
+        _ if status.member_wait().is_some() => {
+            Some(Area::Update.warning(name, service.member_wait()?).fix(details(service)))
+        }
         _ => match cause(state, service) {
             Some(cause) => Some(
                 Area::Update.warning(name, format!("it waits for {cause}")).fix(details(service)),
@@ -96,6 +99,15 @@ fn update(state: &Snapshot, service: &Service) -> Option<Finding> {
     }
 }
 
+fn stopped(_: &Snapshot, service: &Service) -> Option<Finding> {
+    let names = Vec::from_iter(service.stopped_names());
+    (!names.is_empty()).then(|| {
+        Area::Service
+            .warning(service.name(), format!("a user has stopped {}", names.join(", ")))
+            .fix(format!("Run `shoal task start {}`.", names.join(" ")))
+    })
+}
+
 fn replicas(state: &Snapshot, service: &Service) -> Option<Finding> {
     let (name, status) = (service.name(), state.statuses.get(&service.id)?);
     let count = format!("{} of {} tasks are running", status.running_tasks, status.desired_tasks);
@@ -103,7 +115,7 @@ fn replicas(state: &Snapshot, service: &Service) -> Option<Finding> {
         let failed = state.tasks(service).filter(|it| it.failed_at_ns().is_some());
         Area::Service
             .error(name, format!("crash loop: {}", newest_error(state, failed).unwrap_or(count)))
-    } else if status.running_tasks < status.desired_tasks {
+    } else if status.running_tasks + (service.stopped_slots.len() as u64) < status.desired_tasks {
         let is_starting =
             |it: &Task| it.state() < TaskState::Running && it.desired_state() <= TaskState::Running;
         let is_outage = status.running_tasks == 0 && !service.ports.is_empty();

@@ -84,6 +84,9 @@ pub fn task(spec: &TaskSpec) -> Value {
         let after = if after == NEVER_NS { "never".to_owned() } else { go_duration(after) };
         document["Placement"]["RescheduleAfter"] = after.into();
     }
+    if spec.volume_overlap {
+        document["VolumeOverlap"] = "allow".into();
+    }
     if let Some(check) = &spec.readiness {
         let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         document["Readiness"] = json!({

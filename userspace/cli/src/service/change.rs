@@ -12,10 +12,10 @@ const ATTEMPTS: usize = 5;
 pub enum Change {
     /// This.
     Spec(Box<ServiceSpec>),
-    /// What it was before.
-    Rollback,
-    /// The same, spread evenly.
-    Rebalance,
+    /// What it was before. With `force`, also while members are unavailable.
+    Rollback { force: bool },
+    /// The same, spread evenly. With `force`, also while members are unavailable.
+    Rebalance { force: bool },
     /// The rest of an update that waits as a canary.
     Promote,
     /// The same, with a paused update resumed.
@@ -49,8 +49,8 @@ pub async fn change(
                 }
                 request.spec = Some(*spec);
             }
-            Change::Rollback => request.rollback = true,
-            Change::Rebalance => request.rebalance = true,
+            Change::Rollback { force } => (request.rollback, request.force) = (true, force),
+            Change::Rebalance { force } => (request.rebalance, request.force) = (true, force),
             Change::Promote => request.promote = true,
             Change::Resume => (request.resume, request.spec) = (true, service.spec.clone()),
         }

@@ -82,6 +82,8 @@ pub struct Convergence {
     pub nowhere: Option<String>,
     /// What the orchestrator says of the update, and why.
     pub update: (UpdateState, String),
+    /// The unavailable members that the update waits for, and how the wait ends.
+    pub member_wait: Option<String>,
     /// Of the spec that the service has now.
     pub spec_version: u64,
     /// How long tasks are to be watched for failure.
@@ -117,8 +119,9 @@ impl Convergence {
 
     /// What keeps it from converging, as far as anybody knows.
     pub fn blocker(&self) -> Option<&str> {
-        let known =
-            [&self.failing, &self.refusing, &self.stuck, &self.nowhere].into_iter().flatten();
+        let known = [&self.member_wait, &self.failing, &self.refusing, &self.stuck, &self.nowhere]
+            .into_iter()
+            .flatten();
         let told = self.places.iter().map(|place| &place.err).filter(|err| !err.is_empty());
         known.chain(told).next().map(String::as_str)
     }
@@ -167,8 +170,12 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
     let mut places = ByPlace::new();
     for task in tasks.iter().filter(|task| task.service_id == service.id) {
         let is_lost = down.contains(&*task.node_id) || silent.contains(&*task.node_id);
-        // A place on a lost node is none, and what an earlier run of a job did does not count.
-        if (mode.is_global() && is_lost) || (mode.is_job() && task.job_iteration != iteration) {
+        // A place on a lost node is none, and what an earlier run of a job did does not count. Nor
+        // does a slot that a user has stopped.
+        if (mode.is_global() && is_lost)
+            || (mode.is_job() && task.job_iteration != iteration)
+            || service.is_slot_stopped(task.slot)
+        {
             continue;
         }
         places.entry(place(mode, task)).or_default().push(task);
@@ -202,6 +209,7 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
         places: shown(mode, &places),
         spec_version: service.spec_version,
         update: (status.state(), status.message),
+        member_wait: service.member_wait(),
         ..counted
     };
     let config =
@@ -278,7 +286,7 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Conv
         let wanted = (all != 0).then_some(all);
         return Convergence { done: running, wanted, at_once: u64::MAX, ..Convergence::default() };
     }
-    let wanted = spec.replicas;
+    let wanted = spec.replicas.saturating_sub(service.stopped_slots.len() as u64);
     // More than wanted is not there yet either.
     let done = if live > wanted { running.min(wanted.saturating_sub(1)) } else { running };
     Convergence { done, wanted: Some(wanted), at_once: u64::MAX, ..Convergence::default() }

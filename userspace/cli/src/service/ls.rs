@@ -128,7 +128,11 @@ fn render(
 fn replicas(service: &Service, status: &ServiceStatus) -> String {
     let ServiceStatus { running_tasks, desired_tasks, completed_tasks, .. } = status;
     let backends = status.backends.map(|it| format!(" ({it})")).unwrap_or_default();
-    let now = format!("{running_tasks}/{desired_tasks}{backends}");
+    let stopped = match service.stopped_slots.len() {
+        0 => String::new(),
+        count => format!(" ({count} stopped)"),
+    };
+    let now = format!("{running_tasks}/{desired_tasks}{stopped}{backends}");
     let spec = service.spec.as_ref();
     match service.mode() {
         ServiceMode::ReplicatedJob => {

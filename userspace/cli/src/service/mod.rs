@@ -23,7 +23,6 @@ mod registry;
 mod rm;
 mod rollout;
 mod scale;
-mod shared_volumes;
 mod unschedulable;
 mod update;
 pub mod warnings;
@@ -37,7 +36,7 @@ use crate::{logs, say, task};
 pub use change::{Change, change};
 pub use differences::differences;
 pub use files::identify as find_files;
-pub use flags::{Wait, later::Later, place};
+pub use flags::{Wait, WaitPolicy, later::Later, place};
 pub use ls::{Args as List, run as list};
 pub use networks::identify as find_networks;
 pub use registry::pin;
@@ -55,7 +54,7 @@ pub enum Verb {
     #[command(override_usage = "shoal service update [OPTIONS] SERVICE")]
     Update(Box<update::Args>),
     /// Roll a service back to its previous spec.
-    Rollback(update::OneService),
+    Rollback(update::Rollback),
     /// Roll a canary update out to all of a service's tasks.
     Promote(update::OneService),
     /// List services.

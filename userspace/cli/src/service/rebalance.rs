@@ -11,6 +11,9 @@ use crate::{say, sentence};
 /// Flags and arguments of `shoal service rebalance`.
 #[derive(clap::Args)]
 pub struct Args {
+    /// Do not wait for unavailable members of a clustered service.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     wait: Wait,
     /// IDs or names.
@@ -28,7 +31,9 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let mut errors = Vec::new();
     for word in &args.services {
         let rebalance = async {
-            let service = change::change(client, word, |_| Ok(Change::Rebalance)).await?;
+            let service =
+                change::change(client, word, |_| Ok(Change::Rebalance { force: args.force }))
+                    .await?;
             match moving(&service) {
                 0 => say(&format!("{word} is balanced: no task moves\n")),
                 1 => say(&format!("{word}: 1 task moves\n")),

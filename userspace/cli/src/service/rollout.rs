@@ -117,6 +117,11 @@ impl Watch {
             }
             _ => {}
         }
+        if convergence.member_wait.is_some() {
+            // The members may return at any time, and the update goes on then.
+            (self.since, self.stuck) = (None, None);
+            return Next::Wait;
+        }
         if !convergence.converged() {
             // Nodes that have yet to hear of another service's change say nothing of the tasks.
             if convergence.wanted == Some(convergence.done) && self.since.is_some() {
@@ -226,6 +231,7 @@ async fn follow(
         };
         answered = Instant::now();
         progress.show(&convergence);
+        warn_of_wait(service, &convergence);
         *blocker = convergence.blocker().map(str::to_owned);
         match watch.next(&convergence, answered) {
             Next::Wait => {}
@@ -245,6 +251,12 @@ async fn follow(
             }
         }
     }
+}
+
+/// In the managers' words, so that it is printed once if their response had it already.
+fn warn_of_wait(service: &Service, convergence: &Convergence) {
+    let waits = convergence.member_wait.iter();
+    crate::warn::print(waits.map(|wait| format!("service {}: {wait}", service.name())));
 }
 
 /// Managers that elect a leader have one again soon.

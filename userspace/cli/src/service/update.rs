@@ -38,7 +38,8 @@ struct Edit {
     /// Command arguments, split as by a shell.
     #[arg(long, value_name = "COMMAND", value_parser = parse::words, allow_hyphen_values = true)]
     args: Option<Words>,
-    /// Replace all tasks even if nothing has changed; run a scheduled job now.
+    /// Replace all tasks even if nothing has changed, without waiting for unavailable members of a
+    /// clustered service; run a scheduled job now.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     force: Option<bool>,
@@ -50,6 +51,16 @@ struct Edit {
     added: lists::Added,
     #[command(flatten)]
     removed: lists::Removed,
+}
+
+/// Flags and arguments of `shoal service rollback`.
+#[derive(clap::Args)]
+pub struct Rollback {
+    /// Do not wait for unavailable members of a clustered service.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    target: OneService,
 }
 
 /// Arguments of `shoal service rollback` and `promote`.
@@ -69,7 +80,8 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let Args { mut edit, rollback, wait, service } = args;
     if rollback {
         anyhow::ensure!(edit == Edit::default(), "other flags may not be combined with --rollback");
-        return self::rollback(client, OneService { wait, service }).await;
+        let target = OneService { wait, service };
+        return self::rollback(client, Rollback { force: false, target }).await;
     }
     if edit == Edit::default() {
         let changed = change::change(client, &service, |_| Ok(Change::Resume)).await?;
@@ -104,12 +116,12 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// There is none, what the daemon answered, or why the rollback stopped.
-pub async fn rollback(client: &Client, args: OneService) -> anyhow::Result<()> {
-    let OneService { wait, service } = args;
+pub async fn rollback(client: &Client, args: Rollback) -> anyhow::Result<()> {
+    let Rollback { force, target: OneService { wait, service } } = args;
     let mut before = None;
     let rollback = |service: &Service| {
         before.clone_from(&service.spec);
-        Ok(Change::Rollback)
+        Ok(Change::Rollback { force })
     };
     let changed = change::change(client, &service, rollback).await?;
     if let Some((before, now)) = before.as_ref().zip(changed.spec.as_ref()) {

@@ -59,6 +59,7 @@ pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
 
 fn task(old: &TaskSpec, new: &mut TaskSpec) {
     new.force_update = old.force_update;
+    new.volume_overlap = old.volume_overlap;
     new.readiness.clone_from(&old.readiness);
     // The managers fill in the registry login, unless the deployment brings its own.
     if let Some(container) = new.container.as_mut().filter(|it| it.pull_options.is_none()) {

@@ -92,7 +92,6 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     for step in &plan.services {
         let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
         service::feature_gate::check(client, &step.spec, stored).await?;
-        service::warnings::warn_beside_notes(stored, &step.spec);
         crate::address::warn_of_unknown(client, step.spec.ports()).await;
     }
     let checked = plan.services.iter().filter(|step| args.dry_run || step.is_due());

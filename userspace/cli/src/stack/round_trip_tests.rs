@@ -117,7 +117,7 @@ const FLAGS: &str = "create --name s_web --replicas 2
     --rollback-monitor 2s --rollback-max-failure-ratio 0.5 --rollback-order start-first
     --restart-condition on-failure --restart-delay 1s --restart-max-attempts 2 --restart-window 2s
     --constraint node.role==worker --placement-pref spread=node.labels.zone
-    --replicas-max-per-node 2 --reschedule-after 1ns
+    --replicas-max-per-node 2 --reschedule-after 1ns --volume-overlap allow
     --limit-cpu 1 --limit-memory 1g --limit-pids 9 --memory-swap 0 --memory-swappiness 10
     --reserve-cpu 1 --reserve-memory 1g --generic-resource SSD=2
     web:1 fast";
@@ -241,6 +241,7 @@ fn task() -> TaskSpec {
     TaskSpec {
         // Only a standalone container has them.
         engine_networks: 0,
+        volume_overlap: true,
         container: Some(container()),
         restart: Some(RestartPolicy {
             condition: RestartCondition::OnFailure.into(),
@@ -368,8 +369,11 @@ fn every_field_is_set() {
 
 #[test]
 fn every_field_comes_back_from_the_json_of_the_api_and_of_inspect() {
-    // Docker's clients set this one by a label.
-    let expected = without(|task| task.placement.as_mut().unwrap().reschedule_after_ns = None);
+    // Docker's clients set these by labels.
+    let expected = without(|task| {
+        task.placement.as_mut().unwrap().reschedule_after_ns = None;
+        task.volume_overlap = false;
+    });
     for json in [json!(docker::ServiceSpec::from(stored())), inspect::spec::service(&stored())] {
         let sent: docker::ServiceSpec = serde_json::from_value(json).unwrap();
         assert_eq!(sent.clone().into_cluster(None).unwrap(), expected);

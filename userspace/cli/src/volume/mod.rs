@@ -19,6 +19,7 @@ use crate::say;
 mod archive;
 mod inventory;
 pub mod locations;
+mod members;
 mod moving;
 mod prune;
 mod rm;

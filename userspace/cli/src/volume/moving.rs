@@ -16,7 +16,7 @@ use shoal_docker_model::resolve::resolve;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{locations, transfer};
+use super::{locations, members, transfer};
 use crate::client::Client;
 use crate::human::size;
 use crate::node_runtime::NodeRuntime;
@@ -40,6 +40,9 @@ pub struct Args {
     /// Copy nothing, and switch to the data that the target node already has.
     #[arg(long, conflicts_with = "replace")]
     use_existing: bool,
+    /// Do not wait for unavailable members of a clustered service.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     wait: Wait,
     /// Name. Volumes that a task mounts together with it move too.
@@ -84,9 +87,9 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
 impl Move<'_> {
     /// Returns the sources, as they were when the move began.
     async fn run(&self) -> Result<Vec<VolumeLocation>> {
+        let planned = members::wait(self.args.wait.begin(), || self.begin(true)).await?;
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-        let planned = self.begin(true).await?;
         self.check(&planned).await?;
         let sources = self.begin(false).await?;
         let moving = sources.first().and_then(|source| source.moving.as_ref());
@@ -121,7 +124,8 @@ impl Move<'_> {
             _ => ExistingCopy::Refuse,
         };
         let (target_node_id, existing) = (self.to.id.clone(), existing.into());
-        self.update(Action::BeginMove(BeginVolumeMove { target_node_id, existing, dry_run })).await
+        let wish = BeginVolumeMove { target_node_id, existing, dry_run, force: self.args.force };
+        self.update(Action::BeginMove(wish)).await
     }
 
     /// Asks the nodes for what the managers do not know, before any task is stopped.

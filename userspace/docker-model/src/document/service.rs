@@ -55,8 +55,9 @@ fn update(status: &UpdateStatus) -> Option<Value> {
     for (name, at) in times.into_iter().filter(|(_, at)| *at != 0) {
         shown[name] = time::rfc3339(at).into();
     }
-    if !status.message.is_empty() {
-        shown["Message"] = status.message.as_str().into();
+    let message = status.member_wait().unwrap_or_else(|| status.message.clone());
+    if !message.is_empty() {
+        shown["Message"] = message.into();
     }
     Some(shown)
 }

@@ -204,6 +204,7 @@ async fn update(
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     };
     warnings.extend(daemon.control().update_service(request).await?.into_inner().warnings);
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());

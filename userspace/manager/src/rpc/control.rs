@@ -24,8 +24,9 @@ use shoal_api::{
     UpdateClusterRequest, UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest,
     UpdateConfigResponse, UpdateDenyListRequest, UpdateDenyListResponse, UpdateNodeRequest,
     UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse, UpdateServiceRequest,
-    UpdateServiceResponse, UpdateTaskRequest, UpdateTaskResponse, UpdateVolumeLocationRequest,
-    UpdateVolumeLocationResponse, WatchRequest, Write,
+    UpdateServiceResponse, UpdateSlotRequest, UpdateSlotResponse, UpdateTaskRequest,
+    UpdateTaskResponse, UpdateVolumeLocationRequest, UpdateVolumeLocationResponse, WatchRequest,
+    Write,
 };
 use shoal_control::{Refusal, Store, check_features, network_warnings, service_warnings};
 use tonic::{Request, Response, Status};
@@ -389,6 +390,18 @@ impl Control for ControlRpc {
     ) -> Result<Response<UpdateTaskResponse>, Status> {
         match self.write(request, Kind::UpdateTask).await? {
             Of::TaskId(_) => Ok(Response::new(UpdateTaskResponse {})),
+            _ => Err(status::unexpected()),
+        }
+    }
+
+    async fn update_slot(
+        &self,
+        request: Request<UpdateSlotRequest>,
+    ) -> Result<Response<UpdateSlotResponse>, Status> {
+        match self.write(request, Kind::UpdateSlot).await? {
+            Of::Service(service) => {
+                Ok(Response::new(UpdateSlotResponse { service: Some(service) }))
+            }
             _ => Err(status::unexpected()),
         }
     }

@@ -103,6 +103,7 @@ async fn a_watch_of_one_kind_shows_its_objects_before_and_after() {
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     };
     host.control().update_service(update).await.unwrap();
     for (events, shows_old) in [(&mut with_old, true), (&mut without, false)] {
@@ -216,6 +217,7 @@ async fn a_login_for_a_registry_is_told_to_nobody_who_reads() {
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     };
     let updated = control.update_service(update).await.unwrap().into_inner();
     let services = control.list_services(ListRequest {}).await.unwrap().into_inner();

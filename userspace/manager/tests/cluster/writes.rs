@@ -37,6 +37,7 @@ async fn a_refusal_comes_back_through_a_follower_in_dockers_words() {
         rebalance: false,
         promote: false,
         resume: false,
+        force: false,
     };
     let stale = control.update_service(stale).await.unwrap_err();
     assert_eq!((stale.code(), stale.message()), (Code::Aborted, "update out of sequence"));

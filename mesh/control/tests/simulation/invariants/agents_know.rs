@@ -141,6 +141,7 @@ fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
                 canary: false,
                 cold: 0,
                 drained: false,
+                has_identity: !ingress && task.has_identity(),
                 not_ready: false,
                 number: attachment.backend,
                 task_id: task.id.clone(),

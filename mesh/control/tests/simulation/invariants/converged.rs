@@ -116,10 +116,12 @@ fn complete(store: &Store, service: &Service, slots: &Slots) {
 }
 
 /// Checks that no slot has a task of an older spec, unless the update was paused, failed there, or
-/// waits for a node.
+/// waits for a node or for a member that has exited for good.
 fn up_to_date(service: &Service, slots: &Slots) {
     let paused = [UpdateState::Paused, UpdateState::RollbackPaused];
     let waits = slots.values().flatten().any(|task| task.state() == TaskState::Pending);
+    let has_exited = |tasks: &Vec<Arc<Task>>| !tasks.iter().any(|task| is_wanted(task));
+    let waits = waits || service.member_wait().is_some() && slots.values().any(has_exited);
     if oracle::is_job(service) || waits || paused.contains(&update_state(service)) {
         return;
     }

@@ -112,6 +112,32 @@ fn a_former_tasks_address_leads_to_its_service_for_a_minute_also_after_a_restart
 }
 
 #[test]
+fn a_members_address_never_leads_to_another_task() {
+    let mut items = db();
+    let Item::Backend(first) = &mut items[3] else { unreachable!("it is a task") };
+    first.names = Some(shoal_api::BackendNames { service: vec!["db".into()], ..<_>::default() });
+    first.has_identity = true;
+    let mut first = first.clone();
+    let mut state = State::default();
+    state.apply(&complete(items.clone())).unwrap();
+    let with = |backend, state| Some(Peer { backend, ring: 0, state });
+    let planned = |state: &mut State| state.plan("n1").peers.get(&peer(7)).copied();
+    let running = state.plan("n1");
+
+    first.set_state(BackendState::Draining);
+    then(&mut state, vec![(false, Item::Backend(first.clone()))]);
+    assert_eq!(planned(&mut state), with(7, 0));
+    then(&mut state, vec![(true, Item::Backend(first))]);
+    assert_eq!(planned(&mut state), with(0, Peer::ENDED));
+
+    let mut restarted = State::default();
+    restarted.recall(&running);
+    items.remove(3);
+    restarted.apply(&complete(items)).unwrap();
+    assert_eq!(planned(&mut restarted), with(0, Peer::ENDED), "it ended while the daemon was down");
+}
+
+#[test]
 fn an_address_that_cannot_be_used_is_left_out_and_told() {
     let mut state = State::default();
     let mut items = db();

@@ -82,6 +82,10 @@ pub struct Flags {
     update: policies::Update,
     #[command(flatten)]
     rollback: policies::Rollback,
+    /// Whether start-first may let an old task and its replacement write to a bound volume at the
+    /// same time: allow or deny [default: deny].
+    #[arg(long, value_name = "MODE", value_parser = shoal_api::writers::overlap)]
+    volume_overlap: Option<bool>,
     /// Logging driver: json-file, local, journald, syslog, none, or any driver of a Docker Engine.
     #[arg(long, value_name = "DRIVER")]
     log_driver: Option<String>,
@@ -209,6 +213,7 @@ impl Flags {
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);
         let task = spec.task.get_or_insert_default();
+        task.volume_overlap = self.volume_overlap.unwrap_or(task.volume_overlap);
         self.container.apply(task.container.get_or_insert_default());
         self.health.apply(task.container.get_or_insert_default())?;
         self.security.apply(task.container.get_or_insert_default())?;

@@ -107,6 +107,7 @@ async fn follow(
             let convergence = found.map(|service| {
                 let convergence =
                     evaluate(&Snapshot { service, tasks: &tasks, nodes: &nodes, status: &status });
+                super::warn_of_wait(service, &convergence);
                 if awaited.until_complete { convergence.until_complete() } else { convergence }
             });
             let has_flaw =
@@ -160,7 +161,11 @@ fn tell(convergence: &Convergence, next: &Next) -> (Result<String, String>, bool
             return (Ok(format!("{line}{why}")), false);
         }
         Next::Watch(_) => format!("{count}, verifying that they are stable"),
-        _ => match convergence.refusing.as_ref().or(convergence.stuck.as_ref()) {
+        _ => match [&convergence.member_wait, &convergence.refusing, &convergence.stuck]
+            .into_iter()
+            .flatten()
+            .next()
+        {
             Some(reason) => format!("{count} ({})", reason.replace('\n', " ")),
             None => count.to_owned(),
         },

@@ -59,7 +59,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("EncryptionReport", Nested, "devices"),
     ("WireguardDevices", Stated, "mtu"),
     ("WireguardDevices", Nested, "keys"),
-    ("TaskSpec", Ignored, "external_backend"),
+    ("TaskSpec", Ignored, "external_backend volume_overlap"),
     ("WireguardKey", Checked, "generation public_key"),
     ("FloatingReport", Stated, "ip state mac interface"),
     ("UpdateTaskStatusRequest", Checked, "session_id"),
