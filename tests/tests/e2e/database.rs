@@ -129,3 +129,33 @@ fn postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move(
     }
     assert_eq!(events("event=empty").lines().count(), 1, "only the very first start");
 }
+
+#[test]
+fn postgres_has_one_server_and_loses_no_row_in_a_start_first_update() {
+    needs_root!();
+    let cluster = Cluster::up("dw", 1);
+    let db = cluster.must(Database::create(&cluster));
+    cluster.wait("PostgreSQL to start", 60, || db.query("CREATE TABLE orders (filler text)"));
+    let first = cluster.must(db.task());
+    let (mut acknowledged, mut most_servers) = (0, 0);
+    let output = std::thread::scope(|scope| {
+        let update = ["service", "update", "--update-order", "start-first", "--force", "db"];
+        let lab = &cluster.lab;
+        let update = scope.spawn(move || lab.shoal_output("n1", &update));
+        while !update.is_finished() {
+            acknowledged += usize::from(db.query("INSERT INTO orders VALUES ('row')").is_ok());
+            most_servers = most_servers.max(lab.tasks().len());
+        }
+        cluster.must(update.join().unwrap())
+    });
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("its old task stops first"), "{said}");
+    assert_ne!(cluster.must(db.task()).id, first.id);
+    assert_eq!(most_servers, 1);
+
+    // Rows that two servers have written over each other are lost only at the next start.
+    cluster.shoal(&["task", "restart", "db.1"]);
+    let rows = cluster.wait("PostgreSQL to start", 60, || db.query("SELECT count(*) FROM orders"));
+    let rows: usize = rows.trim().parse().unwrap();
+    assert!(acknowledged > 0 && rows >= acknowledged, "{rows} of {acknowledged} rows");
+}

@@ -73,13 +73,16 @@ const TEST: [Tool; 11] = [
 /// Programs that tests run as services. The manual's image `nginx` is made of the first.
 const PROGRAMS: [Tool; 4] =
     [("nginx", "nginx"), REDIS, ("pg_ctlcluster", "postgresql"), ("pgbouncer", "pgbouncer")];
+/// The clustered service of the suite `examples`.
+const ETCD: [Tool; 2] = [("etcd", "etcd-server"), ("etcdctl", "etcd-client")];
 /// Packages that would run a server from now on, and its unit.
-const SERVERS: [(&str, &str); 12] = [
+const SERVERS: [(&str, &str); 13] = [
     ("bird2", "bird"),
     ("docker-registry", "docker-registry"),
     ("docker.io", "docker"),
     ("docker.io", "docker.socket"),
     ("docker.io", "containerd"),
+    ("etcd-server", "etcd"),
     ("haproxy", "haproxy"),
     ("keepalived", "keepalived"),
     ("nginx", "nginx"),
@@ -122,7 +125,7 @@ const BENCH: [Tool; 4] =
 /// Everything that any chore needs.
 pub fn all() -> Result<()> {
     pinned::Compiler::provide()?.linker()?;
-    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS, &BENCH].concat())?;
+    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS, &ETCD, &BENCH].concat())?;
     if let Err(error) = for_kernels() {
         eprintln!("setup: no tests on other kernels: {error:#}");
     }
@@ -166,6 +169,11 @@ pub fn for_kernels() -> Result<()> {
     packages(&QEMU)?;
     kernels::fetch(qemu::OLDEST)?;
     kernels::fetch(qemu::NEWEST)
+}
+
+/// The servers that the examples run.
+pub fn for_examples() -> Result<()> {
+    packages(&ETCD).and_then(|()| traefik().map(drop))
 }
 
 /// What scrapes a lab, and what opens its dashboard.

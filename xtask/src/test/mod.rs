@@ -254,7 +254,7 @@ fn install(needs: Needs) -> Result<()> {
         | Needs::Containers
         | Needs::Clouds
         | Needs::FormerReleases => Ok(()),
-        Needs::Traefik => setup::traefik().map(drop),
+        Needs::Examples => setup::for_examples(),
         Needs::NewestClients => setup::docker_clients().map(drop),
         Needs::Dist => setup::for_dist_tests(),
         Needs::Monitoring => setup::for_monitoring(),
@@ -275,7 +275,7 @@ fn prepare(needs: Needs) -> Result<Vec<Vec<(&'static str, OsString)>>> {
         Needs::Clouds => {
             return Ok(Cloud::ALL.map(|it| vec![(cloud::VARIABLE, it.name().into())]).into());
         }
-        Needs::Traefik => return Ok(vec![vec![("SHOAL_TRAEFIK", setup::traefik()?.into())]]),
+        Needs::Examples => return Ok(vec![vec![("SHOAL_TRAEFIK", setup::traefik()?.into())]]),
         Needs::NewestClients => {
             let mut path = setup::docker_clients()?.into_os_string();
             path.extend([OsString::from(":"), std::env::var_os("PATH").unwrap_or_default()]);

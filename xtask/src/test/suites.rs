@@ -44,8 +44,8 @@ pub enum Needs {
     Containers,
     /// Only the tests in [`CORE`] run, once on the mimic of each cloud.
     Clouds,
-    /// Traefik, which Debian does not have.
-    Traefik,
+    /// etcd, and Traefik, which Debian does not have.
+    Examples,
     /// The newest Docker CLI and Compose.
     NewestClients,
     /// Prometheus and Chromium.
@@ -209,7 +209,7 @@ pub const SUITES: [Suite; 25] = [
         binaries: &["e2e"],
         tests: "binary(=e2e) & test(/^examples::/)",
         when: When::OnRequest,
-        needs: Needs::Traefik,
+        needs: Needs::Examples,
         needs_root: true,
         tests_per_cpu: 1,
     },

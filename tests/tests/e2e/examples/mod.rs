@@ -3,6 +3,7 @@
 //! Test images with the real programs replace the public ones, and a registry mirror in the lab
 //! serves them. The lab has no internet access.
 
+mod etcd;
 mod postgres;
 mod traefik;
 

@@ -1,5 +1,6 @@
 //! Addresses that have gone, and ports that a client uses twice.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream, UdpSocket};
 use std::os::fd::AsRawFd as _;
@@ -12,7 +13,7 @@ use shoal_tests::lab::asker::TIMEOUT;
 use shoal_tests::lab::{CLIENT, http};
 use shoal_tests::needs_root;
 
-use super::{FAMILIES, PORT, addresses, at, shells};
+use super::{FAMILIES, PORT, addresses, at, names, shells};
 
 #[test]
 fn a_proxy_with_old_addresses_of_tasks_loses_nothing_and_an_unknown_address_refuses() {
@@ -64,6 +65,33 @@ fn a_proxy_with_old_addresses_of_tasks_loses_nothing_and_an_unknown_address_refu
             Ok(())
         });
     }
+}
+
+#[test]
+fn a_members_address_leads_to_no_other_member_while_it_stops_or_afterwards() {
+    needs_root!();
+    let cluster = Cluster::up_with("nm", 1, 1);
+    cluster.shoal(&["network", "create", "back"]);
+    let flags = "--network back --replicas 2 --hostname shard-{{.Task.Slot}} --ready tcp:80";
+    cluster.responders("shard", &flags.split(' ').collect::<Vec<_>>());
+    let clients = shells(&cluster, "app", "back");
+    let address = || {
+        let found = addresses(&cluster, &clients[0], "shard-1", FAMILIES[0]);
+        cluster.must(found).pop_first().expect("a name that resolves has an address")
+    };
+    let (old, only_first) = (address(), names("shard", 1));
+    let answering = || clients.iter().flat_map(|client| at(client, old, 1).unwrap_or_default());
+
+    std::thread::scope(|scope| {
+        let mut answers = BTreeSet::from_iter(answering());
+        let restart = scope.spawn(|| cluster.shoal(&["task", "restart", "--force", "shard.1"]));
+        while !restart.is_finished() {
+            answers.extend(answering());
+        }
+        assert_eq!(answers, only_first);
+    });
+    assert_eq!(answering().next(), None);
+    assert_eq!(cluster.must(at(&clients[0], address(), 4)), only_first);
 }
 
 fn connect_from(port: u16, to: IpAddr) -> Result<TcpStream> {
