@@ -117,7 +117,12 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
                     own.all(|task| task.state().is_terminal())
                         .then(|| format!("No suitable node for service {}: {why}", service.name()))
                 };
-                let notes: Vec<_> = found.iter().flatten().filter_map(|it| placeless(it)).collect();
+                let placeless = found.iter().flatten().filter_map(|it| placeless(it));
+                // A slot may have been stopped before it ever had a task.
+                let stopped = found.iter().flatten().flat_map(|it| it.stopped_names());
+                let stopped = stopped.filter(|name| tasks.iter().all(|it| it.name() != *name));
+                let notes =
+                    Vec::from_iter(placeless.chain(stopped.map(|it| format!("{it} is stopped"))));
                 say(&task::show(tasks, &nodes, &services, &list)?);
                 for note in notes {
                     eprintln!("{note}");
