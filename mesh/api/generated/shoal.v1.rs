@@ -2053,6 +2053,9 @@ pub struct Task {
     /// It has failed that check for too long, which its update has counted.
     #[prost(bool, tag = "28")]
     pub readiness_overdue: bool,
+    /// For each bound volume, the only copy that the node may mount. It can change until the task starts.
+    #[prost(message, repeated, tag = "29")]
+    pub expected_copies: ::prost::alloc::vec::Vec<ExpectedCopy>,
 }
 /// Why a task fits on no node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2188,6 +2191,41 @@ pub struct VolumeLocation {
     /// The last task that started on this copy while it lacked the current data.
     #[prost(message, optional, tag = "10")]
     pub start: ::core::option::Option<VolumeStart>,
+    /// What the managers want on the node's disk. Unset until a service is bound to the copy.
+    #[prost(message, optional, tag = "11")]
+    pub stamp: ::core::option::Option<VolumeStamp>,
+    /// What the node has last reported to be there.
+    #[prost(message, optional, tag = "12")]
+    pub found: ::core::option::Option<VolumeStamp>,
+    /// The node may put `stamp` on the files that it has, and has not reported that yet.
+    #[prost(bool, tag = "13")]
+    pub adopts: bool,
+}
+/// Stored beside the files of a copy of a volume, on its node's disk.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeStamp {
+    /// Random. A copy passes it on to the one that takes its place.
+    #[prost(string, tag = "1")]
+    pub identity: ::prost::alloc::string::String,
+    /// Higher for each new copy.
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+    /// Another copy has taken its place.
+    #[prost(bool, tag = "3")]
+    pub outdated: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpectedCopy {
+    /// The volume's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Unset while no copy on the task's node is the right one.
+    #[prost(message, optional, tag = "2")]
+    pub stamp: ::core::option::Option<VolumeStamp>,
+    /// The permission to create an empty copy. The node stamps that before it reports the task as
+    /// ready, and starts the task only after the managers have withdrawn the permission.
+    #[prost(bool, tag = "3")]
+    pub may_create: bool,
 }
 /// Ties a service's only task that mounts a volume to one copy of it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2197,10 +2235,10 @@ pub struct VolumeBinding {
     pub service: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub slot: u64,
-    /// The constraints that the service has had with this data. Only another one releases the task.
+    /// Only 0.3.0 reads them: the constraints that the service has had with this data.
     #[prost(string, repeated, tag = "3")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A task has run here. Until then, a confirmed binding to another copy takes precedence.
+    /// Only 0.3.0 leaves it unset, until a task has run here. A confirmed binding takes precedence.
     #[prost(bool, tag = "4")]
     pub confirmed: bool,
 }
@@ -2339,6 +2377,13 @@ pub struct Cluster {
     /// The services of releases before 0.3 are bound to their volumes.
     #[prost(bool, tag = "14")]
     pub volumes_migrated: bool,
+    /// The services have lost the `--reschedule-after` that the upgrade to 0.3.0 gave them.
+    #[prost(bool, tag = "15")]
+    pub implied_waits_removed: bool,
+    /// After a forced recovery, the nodes may know of newer copies of volumes than the store. No bound
+    /// task starts until they have listed their volumes.
+    #[prost(bool, tag = "16")]
+    pub learns_volumes: bool,
     /// The certificate of the last forced recovery, in PEM. Empty if there was none.
     #[prost(string, tag = "20")]
     pub recovery_pem: ::prost::alloc::string::String,
@@ -2758,7 +2803,7 @@ pub enum VolumeState {
     Current = 0,
     /// A task was assigned that will create it, and none has started yet.
     New = 1,
-    /// A service is bound to it, but its node does not list it any more.
+    /// A service is bound to it, but its node does not list it any more, or not with its stamp.
     Missing = 2,
     /// It was moved or abandoned, or its service has gone on with another copy.
     Outdated = 3,
@@ -3836,7 +3881,7 @@ pub struct UpdateVolumeLocationRequest {
     pub node_id: ::prost::alloc::string::String,
     #[prost(
         oneof = "update_volume_location_request::Action",
-        tags = "3, 4, 5, 6, 7, 8, 9"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10"
     )]
     pub action: ::core::option::Option<update_volume_location_request::Action>,
 }
@@ -3864,7 +3909,16 @@ pub mod update_volume_location_request {
         /// A user has deleted the copy.
         #[prost(bool, tag = "9")]
         Removed(bool),
+        /// A user has deleted the copy, and its tasks may start on an empty one.
+        #[prost(message, tag = "10")]
+        Reset(super::ResetVolume),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetVolume {
+    /// Only checks the request. The client asks so before it deletes the files.
+    #[prost(bool, tag = "1")]
+    pub dry_run: bool,
 }
 /// Other volumes of the node to abandon too. All that a task mounts together must be among them.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3965,6 +4019,14 @@ pub struct Event {
     #[prost(string, tag = "4")]
     pub user: ::prost::alloc::string::String,
 }
+/// Fails as a creation or an update would, if that parted a task from its data. Changes nothing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckServiceRequest {
+    #[prost(message, optional, tag = "1")]
+    pub spec: ::core::option::Option<ServiceSpec>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckServiceResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum SlotAction {
@@ -4148,6 +4210,30 @@ pub mod control_client {
         pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
+        }
+        pub async fn check_service(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckServiceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckServiceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Control/CheckService",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Control", "CheckService"));
+            self.inner.unary(req, path, codec).await
         }
         pub async fn create_service(
             &mut self,
@@ -5034,6 +5120,13 @@ pub mod control_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
     #[async_trait]
     pub trait Control: std::marker::Send + std::marker::Sync + 'static {
+        async fn check_service(
+            &self,
+            request: tonic::Request<super::CheckServiceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckServiceResponse>,
+            tonic::Status,
+        >;
         async fn create_service(
             &self,
             request: tonic::Request<super::CreateServiceRequest>,
@@ -5364,6 +5457,51 @@ pub mod control_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
+                "/shoal.v1.Control/CheckService" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckServiceSvc<T: Control>(pub Arc<T>);
+                    impl<
+                        T: Control,
+                    > tonic::server::UnaryService<super::CheckServiceRequest>
+                    for CheckServiceSvc<T> {
+                        type Response = super::CheckServiceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckServiceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Control>::check_service(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckServiceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/shoal.v1.Control/CreateService" => {
                     #[allow(non_camel_case_types)]
                     struct CreateServiceSvc<T: Control>(pub Arc<T>);
@@ -7434,7 +7572,7 @@ pub struct HeartbeatRequest {
     pub volumes: ::core::option::Option<VolumeReport>,
 }
 /// The names of a node's volumes, without the anonymous ones.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeReport {
     #[prost(string, repeated, tag = "1")]
     pub local: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -7444,6 +7582,23 @@ pub struct VolumeReport {
     /// The node has more than one report holds.
     #[prost(bool, tag = "3")]
     pub truncated: bool,
+    /// By name, for the local volumes that have one.
+    #[prost(btree_map = "string, message", tag = "4")]
+    pub stamps: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        VolumeStamp,
+    >,
+}
+/// Tells a node to stamp its copy of a volume, unless that has the same or a later stamp.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StampOrder {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub stamp: ::core::option::Option<VolumeStamp>,
+    /// As in `VolumeRef`.
+    #[prost(bool, optional, tag = "3")]
+    pub native: ::core::option::Option<bool>,
 }
 /// What a node's probes over the data path have just found, by node number.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7455,11 +7610,14 @@ pub struct Reachability {
     #[prost(uint32, repeated, tag = "2")]
     pub unreachable: ::prost::alloc::vec::Vec<u32>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatResponse {
     /// Time between two heartbeats from now on.
     #[prost(uint64, tag = "1")]
     pub heartbeat_period_ns: u64,
+    /// Each is repeated until the node reports its stamp.
+    #[prost(message, repeated, tag = "2")]
+    pub stamp_orders: ::prost::alloc::vec::Vec<StampOrder>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateTaskStatusRequest {
@@ -15024,6 +15182,9 @@ pub struct Volume {
     /// Why its metadata cannot be read. Driver, labels and options are then unknown.
     #[prost(string, tag = "11")]
     pub error: ::prost::alloc::string::String,
+    /// Unset if no service has been bound to these files.
+    #[prost(message, optional, tag = "12")]
+    pub stamp: ::core::option::Option<VolumeStamp>,
 }
 /// The listening sockets in the network namespace of a task's process.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -15117,6 +15278,9 @@ pub struct ExportVolumeRequest {
     /// Go on although the volume is mounted or changes.
     #[prost(bool, tag = "2")]
     pub force: bool,
+    /// Go on although another copy has taken its place.
+    #[prost(bool, tag = "3")]
+    pub outdated: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportVolumeRequest {

@@ -61,6 +61,8 @@ impl Feature {
     pub const ENCRYPTION: Self = Self { name: "encryption", level: 4 };
     /// Stored locations of volumes. Only managers need to know them.
     pub const VOLUME_LOCATIONS: Self = Self { name: "moving or abandoning a volume", level: 5 };
+    /// Stamps on the copies of volumes. Only managers need to know them.
+    pub const VOLUME_STAMPS: Self = Self { name: "resetting a volume", level: 6 };
     /// Turning the tunnel bypass on. It is not in [`Self::of_cluster`], so it has no
     /// [`ManagerLevel`]: a manager that loses the setting only returns the cluster to VXLAN.
     pub const TUNNEL_BYPASS: Self = Self { name: "--tunnel-bypass auto", level: 5 };

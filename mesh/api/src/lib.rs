@@ -56,5 +56,5 @@ pub use spec::{
     schedule, template,
 };
 pub use storage::files::FileKind;
-pub use storage::{local_volume, volume_use, writers};
+pub use storage::{local_volume, stamp, volume_use, writers};
 pub use v1::*;

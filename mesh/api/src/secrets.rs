@@ -50,7 +50,8 @@ hides! {
     Cluster {
         unlock_key;
         id, meta, name, seed, last, spec, root_ca, removed_nodes, address_pools, subnet_size,
-        changed_after, encryption, volumes_migrated, recovery_pem
+        changed_after, encryption, volumes_migrated, implied_waits_removed, learns_volumes,
+        recovery_pem
     }
     FileSpec { data; name, labels, template_driver }
     GetUnlockKeyResponse { unlock_key; }

@@ -161,6 +161,7 @@ pub(crate) fn force_new(
         mark_others_missing(draft, &node.id);
     }
     let mut cluster = Cluster::clone(draft.cluster().unwrap_or(&cluster));
+    cluster.learns_volumes = true;
     let last = cluster.last.get_or_insert_default();
     last.raft_id = last.raft_id.max(raft_id);
     // The operator wants this node, so it does not count as removed any more.

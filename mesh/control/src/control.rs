@@ -203,6 +203,8 @@ pub struct Control {
     more_at: Option<Timestamp>,
     /// When the next removed node may be forgotten.
     forget_at: Option<Timestamp>,
+    #[cfg(feature = "planted-faults")]
+    ignores_volumes: bool,
 }
 
 impl Control {
@@ -228,6 +230,8 @@ impl Control {
             staged: Vec::new(),
             more_at: None,
             forget_at: None,
+            #[cfg(feature = "planted-faults")]
+            ignores_volumes: false,
         }
     }
 
@@ -252,6 +256,10 @@ impl Control {
             membership::forget_removed(&mut draft);
         }
         let mut context = StepContext::new(&mut self.ids);
+        #[cfg(feature = "planted-faults")]
+        {
+            context.ignores_volumes = self.ignores_volumes;
+        }
         self.roles.run(&mut draft, &mut context);
         step.closed.append(&mut context.closed);
         step.log.append(&mut context.log);
@@ -281,6 +289,12 @@ impl Control {
         self.in_flight = false;
         self.staged.clear();
         self.full_pass = true;
+    }
+
+    /// From now on, the scheduler places tasks as if they had no volumes.
+    #[cfg(feature = "planted-faults")]
+    pub fn ignore_volumes(&mut self) {
+        self.ignores_volumes = true;
     }
 
     /// Whether the next step looks at everything.
@@ -336,7 +350,6 @@ impl Control {
                 return step.answer(dispatcher.statuses(draft, id, session_id, &caller, updates));
             }
             Input::SessionOpened { session_id, caller, request } => {
-                self.roles.inventory.role.session_opened(draft, Id::of(&caller));
                 let dispatcher = self.roles.dispatcher_mut();
                 step.closed.extend(dispatcher.opened(draft, session_id, &caller, request, now));
                 return;

@@ -11,7 +11,6 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 
 use crate::draft::{Draft, Touched};
-use crate::id::Id;
 use crate::log::LogLine;
 use crate::refusal::Refusal;
 use crate::store::Store;
@@ -55,10 +54,9 @@ pub(crate) struct StepContext<'a> {
     /// The managers may be cut off, or the leader is new: silent nodes may be well. The dispatcher
     /// sets it.
     pub(crate) is_in_doubt: bool,
-    /// Nodes whose list of volumes is about to come. The inventory sets it.
-    pub(crate) unlisted: BTreeSet<Id>,
-    /// Any volume may be in a list that is about to come. The inventory sets it.
-    pub(crate) is_learning_volumes: bool,
+    /// A planted fault: the scheduler places tasks as if they had no volumes.
+    #[cfg(feature = "planted-faults")]
+    pub(crate) ignores_volumes: bool,
     /// Lines for the leader's log that do not follow from the batch.
     pub(crate) log: Vec<LogLine>,
 }
@@ -70,8 +68,8 @@ impl<'a> StepContext<'a> {
             held_by_all: 0,
             closed: Vec::new(),
             is_in_doubt: false,
-            unlisted: BTreeSet::new(),
-            is_learning_volumes: false,
+            #[cfg(feature = "planted-faults")]
+            ignores_volumes: false,
             log: Vec::new(),
         }
     }

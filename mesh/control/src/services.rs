@@ -28,6 +28,7 @@ use crate::ipam::{allocator, ports};
 use crate::orchestrator::job_status;
 use crate::refusal::Refusal;
 use crate::store::Store;
+use crate::volumes::check_volumes;
 use crate::writes::{networks, secrets};
 
 pub(crate) fn create(
@@ -47,6 +48,7 @@ pub(crate) fn create(
     if draft.service_by_name(&spec.name).is_some() {
         return Err(Refusal::NameTaken { name: spec.name });
     }
+    check_volumes(draft, &spec)?;
     networks::needs_ingress_network(draft, &spec)?;
     secrets::are_there(draft, &spec)?;
     let ports = ports::choose(draft, "", spec.ports(), &[])?;
@@ -107,6 +109,7 @@ pub(crate) fn update(
     if service.version() != request.version || written {
         return Err(Refusal::OutOfSequence);
     }
+    check_volumes(draft, &spec)?;
     let old = service.spec.clone().unwrap_or_default();
     let stands = stands_for(&old, &spec);
     let id = service.id.clone();

@@ -1,4 +1,4 @@
-//! Why a volume cannot be moved or abandoned.
+//! Why a write about a volume, or one that would part a task from its data, is refused.
 
 /// The cause, and what the user can do about it. Nodes are given by their host names.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,8 +57,8 @@ pub enum VolumeRefusal {
     StillRunning { task: String, node: String },
     #[error(
         "task {task} uses this volume, and node {node} is healthy: migrate the data with `shoal \
-         volume move`, or drain the node first. To start over, scale the service to 0 and run \
-         `shoal volume rm --force`"
+         volume move`, or first run `shoal task stop {task}`. `shoal volume reset` starts over on \
+         the same node"
     )]
     Healthy { task: String, node: String },
     #[error(
@@ -66,4 +66,32 @@ pub enum VolumeRefusal {
          continue without all of them, run `shoal volume abandon {volumes}`"
     )]
     Together { volumes: String },
+    #[error("volume {volume} {problem}: {remedy}")]
+    Faulty { volume: String, problem: String, remedy: String },
+    #[error("task {task} uses volume {volume}: first run `shoal task stop {task}`")]
+    Mounted { volume: String, task: String },
+    #[error(
+        "the constraints of service {service} exclude node {node}, which has its volume {volume}: \
+         first run `shoal volume move {volume} NODE`. To continue without the data, stop its task \
+         and run `shoal volume abandon {volume}`"
+    )]
+    Excluded { service: String, volume: String, node: String },
+    #[error(
+        "service {service} would get a new, empty volume at {target}, where it now has volume \
+         {volume}: keep that name, or import the data under the new one. To continue without the \
+         data, stop its task and run `shoal volume abandon {volume}`"
+    )]
+    Renamed { service: String, volume: String, target: String },
+    #[error(
+        "volume {volume} has different copies on {nodes}, and service {service} could start on \
+         any of them: choose one with a constraint such as node.hostname==NODE, or give up the \
+         others with `shoal volume abandon --node NODE {volume}`"
+    )]
+    Ambiguous { service: String, volume: String, nodes: String },
+    #[error(
+        "service {service} is bound to volume {volume} on node {node}: first run `shoal volume \
+         move {volume} NODE`, or `shoal volume abandon {volume}` to continue without the data. \
+         With --force, the node is removed and the service's task waits"
+    )]
+    NodeHasData { service: String, volume: String, node: String },
 }

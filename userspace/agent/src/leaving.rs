@@ -97,8 +97,13 @@ async fn end_each<F: Future<Output = Result<(), ExecutorError>> + Send + 'static
             node_name: String::new(),
             prefer_local: false,
         });
-        let executor =
-            Mixed { native, docker, tasks_dir: tasks_dir.clone(), runtime: Runtime::Native };
+        let executor = Mixed {
+            native,
+            docker,
+            tasks_dir: tasks_dir.clone(),
+            state_dir: state_dir.to_owned(),
+            runtime: Runtime::Native,
+        };
         let mut stopping = JoinSet::new();
         let files = TaskFiles::open(tasks_dir.clone()).map_err(error)?;
         for (task, status) in files.load().map_err(error)? {

@@ -52,6 +52,7 @@ pub use crate::data_path::PathStatus;
 use crate::executor::Executor;
 pub use crate::executor::docker::attached::{AttachedContainers, PrepareError};
 use crate::executor::docker::{self, Docker};
+use crate::executor::host::Runtimes;
 use crate::executor::mixed::Mixed;
 pub use crate::executor::mixed::Runtime;
 use crate::executor::native::{self, Native};
@@ -157,7 +158,8 @@ impl Agent {
             node_id: config.node_id.clone(),
             node_name: config.description.hostname.clone(),
         });
-        let executor = Arc::new(Mixed { native, docker, tasks_dir, runtime: config.runtime });
+        let (state_dir, runtime) = (config.state_dir.clone(), config.runtime);
+        let executor = Arc::new(Mixed { native, docker, tasks_dir, state_dir, runtime });
         let credentials = config.credentials.clone();
         let mut agent = Self::start_with(config, lower, executor.clone())?;
         let (kernel, managers) = (agent.kernel.clone(), agent.managers.clone());
@@ -221,13 +223,22 @@ impl Agent {
             observations: sinks.observations.clone(),
         };
         let eviction = DiskMonitor::watch(config.state_dir.clone());
+        let runtimes =
+            Runtimes::open(&config.state_dir, config.runtime, config.docker_socket.clone(), None);
         let engine = (config.runtime == Runtime::Docker).then_some(config.docker_socket);
         let obstacles = Arc::new(Obstacles::watch(config.state_dir.clone(), engine));
         let cgroup = config.cgroup_root.map(|root| root.join(native::SHIMS));
         let options = name_server::Options { program: config.shim_exe, cgroup };
         let dns = NameServer::start(options, tasks.clone(), kernel.names());
-        let mut worker =
-            Worker::new(node, executor, kernel.clone(), dns, sinks, eviction, obstacles.clone());
+        let mut worker = Worker::new(
+            node,
+            executor,
+            kernel.clone(),
+            dns,
+            sinks,
+            (eviction, runtimes.clone()),
+            obstacles.clone(),
+        );
         worker.peers = Some(peers.clone());
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, kernel.clone(), peers.receiver());
@@ -260,6 +271,7 @@ impl Agent {
             data_path,
             obstacles,
             volumes: config.volumes,
+            runtimes,
             peers: peers.clone(),
             restart_notice: restart_notice.clone(),
         };

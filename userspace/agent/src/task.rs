@@ -5,6 +5,7 @@
 //! of the executor first, so a restarted daemon goes on where the last one was. The network is
 //! there before the command runs and goes after it has ended.
 
+mod copies;
 mod forwarder;
 mod leftovers;
 
@@ -21,8 +22,10 @@ use shoal_routing::encryption::TaskPaths;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use self::copies::Before;
 use crate::backoff::Backoff;
 use crate::executor::health::{Monitor, Unhealthy};
+use crate::executor::host::Runtimes;
 use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::handshakes;
 use crate::host::eviction::{DiskMonitor, DiskPressure, Writer};
@@ -81,6 +84,7 @@ pub(crate) struct TaskLoop {
     pub(crate) eviction: Arc<DiskMonitor>,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) volumes: Volumes,
+    pub(crate) runtimes: Runtimes,
     /// From before the command's start to its end.
     pub(crate) volume_guard: Option<VolumeGuard>,
     pub(crate) shutdown: ShutdownSignal,
@@ -168,6 +172,9 @@ impl TaskLoop {
             return End::rejected(refusal.to_string());
         }
         if !is_prepared {
+            if !self.await_copies(Before::Preparing).await {
+                return self.stop_unstarted().await;
+            }
             let mut desired = self.desired.clone();
             let fetched = tokio::select! {
                 fetched = self.fetch() => fetched,
@@ -197,6 +204,9 @@ impl TaskLoop {
         if let Err(error) = self.attach_new().await {
             return End::rejected(format!("attaching the network failed: {error}"));
         }
+        if !self.await_copies(Before::Ready).await {
+            return self.stop_unstarted().await;
+        }
         self.advance(TaskState::Ready, "prepared", 0);
         self.reached(DesiredState::Run).await;
         let mut desired = self.desired.clone();
@@ -204,7 +214,7 @@ impl TaskLoop {
             volume_guard = self.volumes.take(&self.task, &self.desired) => self.volume_guard = Some(volume_guard),
             () = reached(&mut desired, DesiredState::Stop) => return self.stop_unstarted().await,
         }
-        if self.desired.borrow().state >= DesiredState::Stop {
+        if !self.await_copies(Before::Starting).await {
             return self.stop_unstarted().await;
         }
         self.advance(TaskState::Starting, "starting", 0);

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::backoff::Backoff;
+use crate::executor::host::Runtimes;
 use crate::executor::{Executor, KILL_TIMEOUT, api_socket};
 use crate::host::eviction::DiskMonitor;
 use crate::host::host_shutdown::ShutdownSignal;
@@ -43,6 +44,7 @@ pub(crate) struct Worker {
     eviction: Arc<DiskMonitor>,
     obstacles: Arc<Obstacles>,
     volumes: Volumes,
+    runtimes: Runtimes,
     secrets: Secrets,
     desired: HashMap<String, watch::Sender<DesiredTask>>,
     loops: JoinSet<()>,
@@ -58,7 +60,7 @@ impl Worker {
         kernel: Kernel,
         name_server: NameServer,
         sinks: Sinks,
-        eviction: DiskMonitor,
+        (eviction, runtimes): (DiskMonitor, Runtimes),
         obstacles: Arc<Obstacles>,
     ) -> Self {
         let (eviction, secrets) = (Arc::new(eviction), Secrets::new(node.clone()));
@@ -72,6 +74,7 @@ impl Worker {
             eviction,
             obstacles,
             volumes,
+            runtimes,
             secrets,
             desired,
             loops,
@@ -207,6 +210,7 @@ impl Worker {
         let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
         let (volumes, shutdown) = (self.volumes.clone(), self.shutdown.clone());
         let (name_server, peers) = (self.name_server.clone(), self.peers.clone());
+        let runtimes = self.runtimes.clone();
         let take_over = move |status| TaskLoop {
             task: task.clone(),
             refusal: refusal.clone(),
@@ -224,6 +228,7 @@ impl Worker {
             eviction: Arc::clone(&eviction),
             obstacles: Arc::clone(&obstacles),
             volumes: volumes.clone(),
+            runtimes: runtimes.clone(),
             volume_guard: None,
             shutdown: shutdown.clone(),
             set_desired: desired.clone(),
@@ -348,7 +353,8 @@ mod tests {
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));
         let names = NameServer::start(<_>::default(), dir.to_owned(), kernel.names());
         let node = NodeFacts::default();
-        Worker::new(node, Arc::new(executor), kernel, names, sinks, eviction, obstacles)
+        let disk = (eviction, Runtimes::open(dir, <_>::default(), <_>::default(), None));
+        Worker::new(node, Arc::new(executor), kernel, names, sinks, disk, obstacles)
     }
 
     #[tokio::test]

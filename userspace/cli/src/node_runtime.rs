@@ -37,6 +37,7 @@ enum Route {
     Local,
     Proxy,
     Down,
+    Removed,
 }
 
 impl<'a> NodeRuntime<'a> {
@@ -60,6 +61,15 @@ impl<'a> NodeRuntime<'a> {
             NodeState::Down | NodeState::Unknown => Route::Down,
         };
         Self { route, ..Self::local(client, &node.id, node.hostname()) }
+    }
+
+    /// That of a node that is no longer in the cluster.
+    pub fn removed(client: &'a Client, id: &str) -> Self {
+        Self { route: Route::Removed, ..Self::local(client, id, "a removed node") }
+    }
+
+    pub fn is_removed(&self) -> bool {
+        matches!(self.route, Route::Removed)
     }
 
     /// # Errors
@@ -127,7 +137,7 @@ impl<'a> NodeRuntime<'a> {
         match &self.route {
             Route::Local => Ok(None),
             Route::Proxy => NodeApi::connect(self.client, &self.id).await.map(Some),
-            Route::Down => bail!("the node is not ready"),
+            Route::Down | Route::Removed => bail!("the node is not ready"),
         }
     }
 

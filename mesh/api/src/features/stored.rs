@@ -42,7 +42,12 @@ impl ManagerLevel for Kind {
 impl ManagerLevel for Secret {}
 impl ManagerLevel for Config {}
 impl ManagerLevel for Address {}
-impl ManagerLevel for VolumeLocation {}
+
+impl ManagerLevel for VolumeLocation {
+    fn manager_level(&self) -> u32 {
+        highest((self.stamp.is_some() || self.found.is_some()).then_some(Feature::VOLUME_STAMPS))
+    }
+}
 
 impl ManagerLevel for DenyList {
     fn manager_level(&self) -> u32 {
@@ -76,7 +81,8 @@ impl ManagerLevel for Service {
 impl ManagerLevel for Task {
     fn manager_level(&self) -> u32 {
         let drained = highest(self.drained.then_some(Feature::TASK_DRAIN));
-        self.spec.as_ref().map_or(0, |spec| spec.node_level()).max(drained)
+        let expects = highest((!self.expected_copies.is_empty()).then_some(Feature::VOLUME_STAMPS));
+        self.spec.as_ref().map_or(0, |spec| spec.node_level()).max(drained).max(expects)
     }
 }
 

@@ -13,8 +13,10 @@ use crate::{
 /// How long a move holds a volume's tasks back after its client has last renewed it.
 pub const MOVE_LEASE: Duration = Duration::from_secs(20);
 
-/// Bytes of the names in one report, which must fit in a heartbeat.
+/// Bytes of the names and stamps in one report, which must fit in a heartbeat.
 const REPORT_BYTES: usize = 56 << 10;
+/// The most that a stamp adds to a report, beside its volume's name.
+const STAMP_BYTES: usize = 56;
 
 /// Types of file systems whose data does not stay on one node.
 const NOT_LOCAL: [&str; 9] =
@@ -25,6 +27,8 @@ const NOT_LOCAL: [&str; 9] =
 pub struct MountedVolume {
     /// With its placeholders filled in.
     pub name: String,
+    /// Where the task mounts it, as the spec says.
+    pub target: String,
     /// No other replica mounts this name, so the service has one copy of it.
     pub is_exclusive: bool,
 }
@@ -65,7 +69,8 @@ impl Task {
             let name = template::mount_source(mount, self, &NodeFacts::default())?;
             let is_exclusive =
                 !service.mode().is_global() && (service.replicas() <= 1 || names(".Task.Slot"));
-            is_valid_name(&name).then_some(MountedVolume { name, is_exclusive })
+            let target = mount.target.clone();
+            is_valid_name(&name).then_some(MountedVolume { name, target, is_exclusive })
         };
         let mounts = self.spec.iter().flat_map(|spec| spec.local_mounts());
         let mut volumes: Vec<_> = mounts.filter_map(mounted).collect();
@@ -83,23 +88,36 @@ pub fn is_valid_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
 }
 
+impl Volume {
+    /// Whether only its own node has its data.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        is_local(&self.driver, &self.options)
+    }
+}
+
 impl VolumeReport {
-    /// The report of a node that has these volumes. If not all fit, the shortest names do: long
-    /// ones are generated.
+    /// The report of a node that has these volumes. If not all fit, the stamped ones do, and then
+    /// the shortest names: long ones are generated.
     #[must_use]
     pub fn of(volumes: &[Volume]) -> Self {
         let mut named: Vec<_> = volumes.iter().filter(|volume| !volume.anonymous).collect();
-        named.sort_by_key(|volume| (volume.name.len(), &volume.name));
+        named.sort_by_key(|volume| (volume.stamp.is_none(), volume.name.len(), &volume.name));
         let (mut report, mut bytes) = (Self::default(), 0);
         for (count, volume) in named.into_iter().enumerate() {
-            bytes += volume.name.len();
+            let stamp = volume.stamp.as_ref();
+            bytes += volume.name.len() + stamp.map_or(0, |_| volume.name.len() + STAMP_BYTES);
             if count == MOST_REPORTED_VOLUMES || bytes > REPORT_BYTES {
                 report.truncated = true;
                 break;
             }
-            match is_local(&volume.driver, &volume.options) {
+            match volume.is_local() {
                 true => report.local.push(volume.name.clone()),
                 false => report.remote.push(volume.name.clone()),
+            }
+            // Both runtimes may have a volume of this name.
+            if let Some(stamp) = stamp.filter(|it| it.replaces(report.stamps.get(&volume.name))) {
+                report.stamps.insert(volume.name.clone(), stamp.clone());
             }
         }
         report
@@ -134,7 +152,7 @@ mod tests {
             Volume { anonymous: true, ..volume("0f") },
         ];
         let (local, remote) = (vec!["data".to_owned()], vec!["media".to_owned()]);
-        assert_eq!(VolumeReport::of(&volumes), VolumeReport { local, remote, truncated: false });
+        assert_eq!(VolumeReport::of(&volumes), VolumeReport { local, remote, ..<_>::default() });
         volumes.extend((0..5_000).map(|number| volume(&format!("{number:028}"))));
         let report = VolumeReport::of(&volumes);
         assert!(report.truncated && report.local[0] == "data");

@@ -2,6 +2,7 @@
 
 pub(crate) mod files;
 pub mod local_volume;
+pub mod stamp;
 pub(crate) mod volume;
 pub mod volume_use;
 pub mod writers;

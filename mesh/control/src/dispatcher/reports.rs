@@ -136,10 +136,13 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
     // is the managers' to say, and stays.
     let known = task.status.as_ref().map_or("", |known| &known.err);
     let runs = matches!(status.state(), TaskState::Starting | TaskState::Running);
+    // So may one that waits for its copy of a volume.
+    let waits = status.state() < TaskState::Starting && !task.expected_copies.is_empty();
     if status.state() == task.state() && !task.misplaced.is_empty() {
         known.clone_into(&mut status.err);
     }
-    let is_remark = runs && (status.err != known || status.condition() != task.condition());
+    let is_remark =
+        (runs || waits) && (status.err != known || status.condition() != task.condition());
     let is_news = status.state() > task.state() || (status.state() == task.state() && is_remark);
     if !theirs || !is_news || status.state() == TaskState::Shutdown && awaits_reboot(draft, task) {
         return false;

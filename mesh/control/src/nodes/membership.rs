@@ -295,6 +295,9 @@ pub(crate) fn remove(
     if node.state() == NodeState::Ready && !request.force {
         return Err(Refusal::NotDown { id: node.id });
     }
+    if !request.force {
+        crate::volumes::check_node_removal(draft, &node)?;
+    }
     let Some(cluster) = draft.cluster() else { return Err(Refusal::NoCluster) };
     let mut cluster = Cluster::clone(cluster);
     let given = node.certificate.as_ref().map(|given| Timestamp(given.not_after_ns));

@@ -90,10 +90,10 @@ pub(crate) struct Scheduler {
     tell_at: Option<Timestamp>,
     /// When a task that waits for the node with its volume must be checked again.
     reschedule_at: Option<Timestamp>,
-    /// These three as in [`StepContext`].
+    /// These as in [`StepContext`].
     is_in_doubt: bool,
-    unlisted: BTreeSet<Id>,
-    is_learning_volumes: bool,
+    #[cfg(feature = "planted-faults")]
+    ignores_volumes: bool,
     pace: Pace,
 }
 
@@ -162,11 +162,20 @@ impl Role for Scheduler {
         services.retain(|id| draft.service(id).is_some_and(|it| filters::limits_tracks(it)));
         services.into_iter().for_each(|id| self.see_service(draft, id));
         self.is_in_doubt = context.is_in_doubt;
-        self.unlisted = std::mem::take(&mut context.unlisted);
-        self.is_learning_volumes = context.is_learning_volumes;
+        #[cfg(feature = "planted-faults")]
+        {
+            self.ignores_volumes = context.ignores_volumes;
+        }
         self.wake_for_volumes(news, now);
+        let has_volumes = self.groups.values().any(|group| group.needs.has_local_volume);
+        let before = has_volumes.then(|| draft.touches());
         self.confirm_bound(draft);
         self.serve_groups(draft);
+        for touched in before.map(|at| draft.touched_since(at).to_vec()).unwrap_or_default() {
+            if let Touched::Task { id, .. } = touched {
+                crate::volumes::name_copies(draft, context.ids, &id);
+            }
+        }
         let plans = self.groups.values().filter_map(|group| group.plan.as_ref());
         let read = plans.map(Plan::read).min();
         self.nodes.trim_log(read);

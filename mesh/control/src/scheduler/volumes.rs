@@ -20,14 +20,15 @@ use crate::volumes::{Home, reschedule_after};
 const ASSIGNED: &str = "scheduler assigned task to the node that has its volume";
 /// Between two checks of a task whose wait is over, while the managers may be partitioned.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Between two checks of a task that waits for its node's list of volumes.
-const LIST_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Scheduler {
     /// Has waiting tasks checked again if their homes may have changed.
     pub(super) fn wake_for_volumes(&mut self, news: &BTreeSet<Touched>, now: Timestamp) {
         let matters = |it: &Touched| {
-            matches!(it, Touched::Volume(_) | Touched::Node(_) | Touched::Service(_))
+            matches!(
+                it,
+                Touched::Volume(_) | Touched::Node(_) | Touched::Service(_) | Touched::Cluster
+            )
         };
         if self.reschedule_at.take_if(|at| *at <= now).is_none() && !news.iter().any(matters) {
             return;
@@ -56,13 +57,6 @@ impl Scheduler {
                 continue;
             }
             let home = self.home_of(draft, id);
-            if matches!(&home, Home::On { nodes, .. } if !nodes.is_disjoint(&self.unlisted))
-                || home == Home::Anywhere && self.is_learning_volumes
-            {
-                self.check_again(draft.now() + LIST_INTERVAL);
-                held.push((slot, id));
-                continue;
-            }
             let ran = draft.tasks_of_slot(&key.0.0, slot).filter(|it| it.running_at_ns != 0);
             // Not back to a copy that was abandoned.
             let last = ran.max_by_key(|task| task.running_at_ns).filter(|task| {
@@ -73,9 +67,17 @@ impl Scheduler {
             });
             let last = last.map(|task| Id::of(&task.node_id));
             let mut nodes = Vec::from_iter(last.filter(|node| home.allows(node)));
-            if let Home::On { nodes: all, .. } = &home {
-                nodes.extend(all.iter().filter(|node| Some(**node) != last));
-            }
+            let others = match &home {
+                Home::On { nodes, .. } => Vec::from_iter(nodes.iter().copied()),
+                Home::Except(_) => {
+                    let mut all = Vec::from_iter(draft.nodes().map(|node| Id::of(&node.id)));
+                    all.retain(|node| home.allows(node));
+                    all.sort_by_cached_key(|it| draft.tasks_of_service_on(it, &key.0.0).count());
+                    all
+                }
+                Home::Anywhere | Home::Nowhere(_) => Vec::new(),
+            };
+            nodes.extend(others.into_iter().filter(|node| Some(*node) != last));
             let mut excluded = None;
             let is_assigned = nodes.into_iter().any(|node| {
                 let assigned = self.assign_to(draft, node, id, key, ASSIGNED);
@@ -137,8 +139,12 @@ impl Scheduler {
     /// A task's home, without the dead nodes that it has waited for as long as its service says.
     fn home_of(&mut self, draft: &Draft<'_>, id: Id) -> Home {
         let Some(task) = draft.task(&id) else { return Home::Anywhere };
-        let wait = draft.service(&task.service_id).and_then(|service| reschedule_after(service));
+        #[cfg(feature = "planted-faults")]
+        if self.ignores_volumes {
+            return Home::Anywhere;
+        }
         let now = draft.now();
+        let wait = draft.service(&task.service_id).and_then(|service| reschedule_after(service));
         Home::of(draft, task, |node| {
             let Some(wait) = wait.filter(|_| node.state() == NodeState::Down) else { return false };
             let at = match node.silent_since().unwrap_or_default() + wait {
@@ -159,19 +165,8 @@ fn reason(store: &Store, home: &Home, excluded: Option<(Id, Filter)>) -> Option<
     let name = |id: &Id| store.node(id).map_or("", |node| node.hostname());
     let details = match home {
         Home::Anywhere => return None,
-        Home::Moving(volume) => format!("waits for volume {volume}, which is being moved"),
-        Home::Missing(volume, node) => format!(
-            "waits for volume {volume}, which is missing on node {}: restore it there, or start \
-             without the data with `shoal volume abandon {volume}`",
-            name(node)
-        ),
-        Home::Split([(first, here), (second, there)]) => {
-            let (here, there) = (name(here), name(there));
-            format!(
-                "waits for volumes {first} on node {here} and {second} on node {there}: colocate \
-                 them with `shoal volume move {second} {here}`"
-            )
-        }
+        Home::Nowhere(why) => why.clone(),
+        Home::Except(outdated) => Home::advice(store, outdated),
         Home::On { volume, nodes } => {
             let id = excluded.map(|(node, _)| node).or_else(|| nodes.first().copied());
             let id = id.unwrap_or_default();
@@ -179,6 +174,7 @@ fn reason(store: &Store, home: &Home, excluded: Option<(Id, Filter)>) -> Option<
             format!("waits for volume {volume} on node {}{advice}", name(&id))
         }
     };
+    let excluded = excluded.filter(|_| matches!(home, Home::On { .. }));
     Some(Reason::of_volume(excluded.map_or(Filter::Volume, |(_, filter)| filter), details))
 }
 

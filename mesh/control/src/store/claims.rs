@@ -40,6 +40,8 @@ pub enum Claim {
     Volume(String, Id),
     /// The same, ordered by node.
     VolumeOnNode(Id, String),
+    /// The same, if a service is bound to it.
+    BoundVolume(String, Id),
     /// The move of the volume with that name.
     VolumeMove(String),
 }
@@ -57,7 +59,9 @@ impl fmt::Display for Claim {
             Self::NetworkName(name) => write!(f, "network name {name}"),
             Self::Vni(vni) => write!(f, "VNI {vni}"),
             Self::FileName(kind, name) => write!(f, "{} name {name}", kind.word()),
-            Self::Volume(name, node) | Self::VolumeOnNode(node, name) => {
+            Self::Volume(name, node)
+            | Self::VolumeOnNode(node, name)
+            | Self::BoundVolume(name, node) => {
                 write!(f, "volume {name} on node {node}")
             }
             Self::VolumeMove(name) => write!(f, "the move of volume {name}"),
@@ -128,6 +132,7 @@ fn of_volume(location: &VolumeLocation) -> Vec<Claim> {
     let moving = location.moving.as_ref().map(|_| Claim::VolumeMove(name()));
     [Claim::Volume(name(), node), Claim::VolumeOnNode(node, name())]
         .into_iter()
+        .chain((!location.bindings.is_empty()).then(|| Claim::BoundVolume(name(), node)))
         .chain(moving)
         .collect()
 }

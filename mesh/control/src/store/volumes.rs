@@ -30,6 +30,11 @@ impl Store {
         self.claimed([Id::default(), Id::NONE].map(|node| Claim::Volume(name.to_owned(), node)))
     }
 
+    /// Those of them that have a binding.
+    pub fn bound_copies(&self, name: &str) -> impl Iterator<Item = &Arc<VolumeLocation>> + use<'_> {
+        self.claimed([Id::default(), Id::NONE].map(|id| Claim::BoundVolume(name.to_owned(), id)))
+    }
+
     /// A node's copies of all volumes, by name.
     pub fn volumes_on(
         &self,

@@ -50,6 +50,7 @@ mod start_first_capacity;
 mod store;
 mod update;
 mod volume_moves;
+mod volume_stamps;
 mod volumes;
 
 use std::collections::BTreeMap;

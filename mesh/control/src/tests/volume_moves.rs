@@ -28,7 +28,7 @@ impl Bed {
     }
 
     /// Returns the move's id.
-    fn begin_move(
+    pub(super) fn begin_move(
         &mut self,
         [from, to]: [&str; 2],
         existing: ExistingCopy,
@@ -158,6 +158,7 @@ fn the_constraint_from_before_a_move_does_not_lead_back_to_the_old_copy() {
     bed.stop_unwanted("db");
     bed.act("n3", Action::CommitMove(id)).unwrap();
     bed.converge("db");
-    bed.update("db", |spec| *spec = db).unwrap();
-    assert_eq!(bed.nodes_of("db"), ["n2", ""]);
+    let refusal = bed.update("db", |spec| *spec = db).unwrap_err();
+    assert!(matches!(refusal, Refusal::Volume(VolumeRefusal::Excluded { .. })), "{refusal}");
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
 }

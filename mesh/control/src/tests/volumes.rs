@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use shoal_api::limits::MOST_REPORTED_VOLUMES;
+use shoal_api::update_volume_location_request::Action;
 use shoal_api::write::Write;
 use shoal_api::{
     Mount, NodeAvailability, RemoveNodeRequest, ServiceSpec, TaskState, VolumeReport, VolumeState,
@@ -10,7 +11,7 @@ use shoal_api::{
 
 use super::silence::with_volume;
 use super::{Bed, spec};
-use crate::Input;
+use crate::{Input, Refusal, VolumeRefusal};
 
 impl Bed {
     /// Three nodes, and the service `db` on n3, where the scheduler would put a task last.
@@ -62,17 +63,17 @@ impl Bed {
         }
     }
 
-    fn list_volumes(&mut self, node: &str, report: VolumeReport) {
+    pub(super) fn list_volumes(&mut self, node: &str, report: VolumeReport) {
         self.step(vec![Input::Volumes { caller: node.into(), report }]);
         self.pass(Duration::from_secs(1));
     }
 
-    fn end_task(&mut self, state: TaskState) {
+    pub(super) fn end_task(&mut self, state: TaskState) {
         self.report(&self.live("db")[0].clone(), state);
         self.pass(Duration::from_secs(6));
     }
 
-    fn scale(&mut self, replicas: u64) {
+    pub(super) fn scale(&mut self, replicas: u64) {
         self.update("db", |spec| spec.replicas = replicas).unwrap();
         self.converge("db");
     }
@@ -91,11 +92,11 @@ pub(super) fn constrain(spec: &mut ServiceSpec, constraints: &[&str]) {
     placement.constraints = constraints.iter().map(|it| (*it).to_owned()).collect();
 }
 
-fn local(names: &[&str]) -> VolumeReport {
+pub(super) fn local(names: &[&str]) -> VolumeReport {
     VolumeReport { local: names.iter().map(|it| (*it).to_owned()).collect(), ..<_>::default() }
 }
 
-fn database() -> Bed {
+pub(super) fn database() -> Bed {
     Bed::with_database(with_volume("db", 1))
 }
 
@@ -171,13 +172,33 @@ fn scaling_back_to_one_keeps_the_task_with_the_data_even_while_it_restarts() {
 }
 
 #[test]
-fn a_dead_node_is_waited_for_until_it_is_removed() {
+fn a_service_that_grows_keeps_one_slot_with_its_data_through_a_drain() {
+    let mut bed = database();
+    let task = bed.wanted("db");
+    bed.scale(2);
+    bed.set_availability("n3", NodeAvailability::Drain);
+    bed.converge("db");
+    bed.set_availability("n3", NodeAvailability::Active);
+    bed.scale(1);
+    assert_eq!(bed.wanted("db"), task);
+    // The first slot to be filled again takes the data.
+    [0, 3, 1].into_iter().for_each(|replicas| bed.scale(replicas));
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+}
+
+#[test]
+fn a_dead_node_is_waited_for_even_after_its_forced_removal() {
     let mut bed = database();
     let task = bed.wanted("db");
     bed.set_availability("n3", NodeAvailability::Drain);
     bed.live_through(400_000, &[], &["n3"]);
     assert_eq!(bed.wanted("db"), task);
-    bed.write(Write::RemoveNode(RemoveNodeRequest { node_id: "n3".into(), force: false })).unwrap();
+    let remove = |force| Write::RemoveNode(RemoveNodeRequest { node_id: "n3".into(), force });
+    let refusal = bed.write(remove(false)).unwrap_err();
+    assert!(matches!(refusal, Refusal::Volume(VolumeRefusal::NodeHasData { .. })), "{refusal}");
+    bed.write(remove(true)).unwrap();
+    assert!(bed.wait_reason().starts_with("waits for volume data, which was on a node that has"));
+    bed.act("n3", Action::Abandon(<_>::default())).unwrap();
     bed.run_all("db");
     assert_eq!((bed.empty_starts(), bed.store.volumes_on("n3").count()), (2, 0));
 }
@@ -198,7 +219,7 @@ fn reschedule_after_also_ends_the_wait_of_a_pending_task() {
 }
 
 #[test]
-fn a_new_constraint_releases_the_task_and_a_lost_label_does_not() {
+fn neither_a_lost_label_nor_a_new_constraint_releases_the_task() {
     let mut bed = database();
     let task = bed.wanted("db");
     for node in ["n2", "n3"] {
@@ -209,19 +230,18 @@ fn a_new_constraint_releases_the_task_and_a_lost_label_does_not() {
     assert_eq!(bed.wanted("db"), task);
     bed.end_task(TaskState::Failed);
     assert!(bed.wait_reason().starts_with("waits for volume data on node n3"));
+    // The node is excluded already, so this write introduces nothing.
     bed.update("db", |spec| constrain(spec, &["node.id==n2"])).unwrap();
-    assert_eq!(bed.nodes_of("db"), ["n2"]);
+    assert_eq!(bed.nodes_of("db"), [""]);
 }
 
 #[test]
-fn a_task_that_never_ran_on_its_new_node_returns_to_its_data() {
-    let mut bed = database();
+fn a_service_without_data_follows_a_new_constraint() {
+    let mut bed = Bed::upgraded(3);
+    bed.create(with_volume("db", 1)).unwrap();
     bed.update("db", |spec| constrain(spec, &["node.id==n2"])).unwrap();
-    bed.stop_unwanted("db");
-    bed.end_task(TaskState::Failed);
-    bed.update("db", |spec| constrain(spec, &[])).unwrap();
     bed.converge("db");
-    assert_eq!(bed.nodes_of("db"), ["n3"]);
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
 }
 
 #[test]
@@ -274,13 +294,14 @@ fn a_volume_of_a_file_server_lets_its_task_go_to_the_nodes_that_have_it() {
 #[test]
 fn a_volume_that_disappears_is_waited_for_and_forgotten_only_without_its_service() {
     let mut bed = database();
-    bed.list_volumes("n3", local(&["data"]));
-    // The host boots without its disk, and the task's end is stored before the list of volumes.
-    bed.upgrade("n3");
-    bed.report(&bed.live("db")[0].clone(), TaskState::Failed);
+    let disk = bed.disk("n3");
+    bed.list_volumes("n3", disk.clone());
     bed.list_volumes("n3", local(&[]));
+    bed.end_task(TaskState::Failed);
     assert!(bed.wait_reason().starts_with("waits for volume data, which is missing on node n3"));
     bed.list_volumes("n3", local(&["data"]));
+    assert!(bed.wait_reason().starts_with("waits for volume data, which has been replaced"));
+    bed.list_volumes("n3", disk);
     bed.converge("db");
     assert_eq!((bed.nodes_of("db"), bed.empty_starts()), (vec!["n3".into()], 1));
     bed.remove("db").unwrap();
@@ -303,7 +324,7 @@ fn a_nodes_reports_store_a_bounded_number_of_valid_names() {
 }
 
 #[test]
-fn an_upgrade_learns_the_volumes_moves_no_task_and_keeps_the_five_minutes() {
+fn an_upgrade_learns_the_volumes_moves_no_task_and_stores_no_wait() {
     let mut bed = Bed::new(3);
     bed.deploy_on_n3(with_volume("db", 1));
     let task = bed.wanted("db");
@@ -320,39 +341,44 @@ fn an_upgrade_learns_the_volumes_moves_no_task_and_keeps_the_five_minutes() {
         (task, vec!["n3".into()], 0)
     );
     let wait = |name| bed.service(name).spec.unwrap().reschedule_after_ns();
-    assert_eq!(["db", "new", "other"].map(wait), [Some(300_000_000_000), None, None]);
+    assert_eq!(["db", "new", "other"].map(wait), [None; 3]);
 }
 
 #[test]
-fn right_after_an_upgrade_a_task_waits_for_the_report_that_has_its_volume() {
-    let mut bed = Bed::new(3);
-    bed.deploy_on_n3(with_volume("db", 1));
-    ["n3", "n1"].into_iter().for_each(|node| bed.upgrade(node));
-    for name in ["unused", "fresh"] {
-        let mut new = with_volume(name, 1);
-        mounts(&mut new)[0].source = name.into();
-        bed.create(new).unwrap();
-        assert_eq!(bed.live(name)[0].node_id, "");
+fn a_write_that_parts_a_task_from_its_data_is_refused() {
+    let mut bed = database();
+    let task = bed.wanted("db");
+    let mut refusal = |edit: fn(&mut ServiceSpec)| bed.update("db", edit).unwrap_err().to_string();
+    assert!(refusal(|spec| constrain(spec, &["node.id==n2"])).contains("volume move data NODE"));
+    for rename in [
+        |spec: &mut ServiceSpec| mounts(spec)[0].source = "dta".into(),
+        |spec: &mut ServiceSpec| mounts(spec)[0].source = "data-{{.Task.Slot}}".into(),
+        |spec: &mut ServiceSpec| mounts(spec)[0].source.clear(),
+    ] {
+        assert!(refusal(rename).contains("where it now has volume data"));
     }
-    bed.list_volumes("n3", local(&["data", "unused"]));
-    assert_eq!(bed.live("unused")[0].node_id, "n3");
-    bed.list_volumes("n1", local(&[]));
-    bed.pass(Duration::from_millis(100));
-    assert_ne!(bed.live("fresh")[0].node_id, "");
+    bed.update("db", |spec| constrain(spec, &["node.id==n3"])).unwrap();
+    assert_eq!(bed.wanted("db"), task);
+
+    bed.remove("db").unwrap();
+    bed.converge("db");
+    for name in ["db", "renamed"] {
+        let mut again = with_volume(name, 1);
+        constrain(&mut again, &["node.id==n2"]);
+        assert!(bed.create(again).unwrap_err().to_string().contains("exclude node n3"), "{name}");
+    }
 }
 
 #[test]
-fn a_change_that_parts_a_task_from_its_data_gets_a_warning() {
-    let bed = database();
-    let warnings = |edit: fn(&mut ServiceSpec)| {
-        let (before, mut now) = (bed.service("db").spec, bed.service("db"));
-        edit(now.spec.as_mut().unwrap());
-        crate::service_warnings(&bed.store, before.as_ref(), &now).join("\n")
-    };
-    assert_eq!(warnings(|spec| constrain(spec, &["node.id==n3"])), "");
-    assert!(warnings(|spec| constrain(spec, &["node.id==n2"])).contains("constraints exclude n3"));
-    assert!(warnings(|spec| spec.replicas = 2).contains("not on n3 start with an empty copy"));
-    assert!(warnings(|spec| mounts(spec)[0].source = "dta".into()).contains("stays in data"));
+fn a_new_service_must_choose_among_several_copies() {
+    let mut bed = Bed::upgraded(3);
+    ["n1", "n2"].into_iter().for_each(|node| bed.list_volumes(node, local(&["data"])));
+    let mut db = with_volume("db", 1);
+    let refusal = bed.create(db.clone()).unwrap_err();
+    assert!(matches!(refusal, Refusal::Volume(VolumeRefusal::Ambiguous { .. })), "{refusal}");
+    constrain(&mut db, &["node.id==n2"]);
+    bed.deploy(db);
+    assert_eq!((bed.nodes_of("db"), bed.empty_starts()), (vec!["n2".into()], 0));
 }
 
 #[test]
@@ -371,13 +397,4 @@ fn a_backup_job_waits_with_its_database_and_follows_it() {
     bed.run_all("db");
     assert_eq!(bed.nodes_of("db"), [node(&bed)]);
     assert_ne!(node(&bed), "n3");
-}
-
-#[test]
-fn a_task_that_a_constraint_releases_from_a_drained_node_stops_before_the_next_one_starts() {
-    let mut bed = database();
-    bed.set_availability("n3", NodeAvailability::Drain);
-    bed.update("db", |spec| constrain(spec, &["node.id==n2"])).unwrap();
-    assert_eq!(bed.nodes_of("db"), ["n2"]);
-    assert_eq!(bed.live("db")[0].desired_state(), TaskState::Ready);
 }

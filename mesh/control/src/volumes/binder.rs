@@ -1,18 +1,16 @@
-//! The binder: binds and releases running tasks when their service or a location changes.
-//!
-//! It also migrates a cluster of an older release, once all managers are upgraded: the task history
-//! says where the volumes are, and each service keeps its wait for a dead node as a setting.
+//! The binder: follows changes of services and locations with bindings, stamps and tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use shoal_api::duration::RESCHEDULE_AFTER;
+use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
-use shoal_api::{Cluster, NodeState, Service, ServiceSpec, Task, TaskState};
+use shoal_api::{Service, ServiceSpec, Task, TaskState, VolumeState};
 
-use super::bindings::{bind, is_in_charge, mark};
-use super::home::Home;
-use super::location::{edit, is_enabled, is_live};
+use super::bindings::{bind, is_in_charge, mark, use_permissions};
+use super::location::{edit, is_enabled, is_learning, is_live, own_copy, volumes_of};
+use super::migration::Migration;
+use super::stamps;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::log::LogLine;
@@ -22,8 +20,10 @@ use crate::store::Store;
 /// Keeps bindings up to date, and cancels moves whose client is gone.
 #[derive(Debug, Default)]
 pub(crate) struct Binder {
-    /// Locations are enabled, and all services have been queued once.
-    has_begun: bool,
+    /// Whether stamps were enabled and the store was learning, when everything was last queued.
+    queued_at: Option<[bool; 2]>,
+    migration: Migration,
+    copies: BTreeSet<Id>,
     services: BTreeSet<Id>,
     /// By service id and slot.
     slots: BTreeSet<(Id, u64)>,
@@ -45,12 +45,20 @@ impl Role for Binder {
         if !is_enabled(draft) {
             return self.reset(draft);
         }
-        if !std::mem::replace(&mut self.has_begun, true) {
+        let phase = [stamps::are_enabled(draft), is_learning(draft)];
+        if self.queued_at.replace(phase) != Some(phase) {
+            self.migration = Migration::of(draft);
             self.services.extend(draft.services().map(|service| Id::of(&service.id)));
+            let bound = draft.volume_locations().filter(|it| !it.bindings.is_empty());
+            self.copies.extend(bound.map(|copy| Id::of(&copy.id)));
         }
         news.iter().for_each(|touched| self.hear(draft, *touched));
         self.expire_moves(draft, &mut context.log);
-        let migrates = draft.cluster().filter(|cluster| !cluster.volumes_migrated).cloned();
+        while draft.has_room()
+            && let Some(id) = self.copies.pop_first()
+        {
+            self.look_at_copy(draft, context.ids, &id);
+        }
         while draft.has_room()
             && let Some(id) = self.services.pop_first()
         {
@@ -58,24 +66,22 @@ impl Role for Binder {
                 continue;
             };
             self.slots.extend(draft.tasks_of_service(&id).map(|task| (id, task.slot)));
-            if migrates.is_some() {
-                draft.put(with_former_default(&service));
-            }
+            self.migration.service(draft, &service, &mut context.log);
         }
         while draft.has_room()
             && let Some((id, slot)) = self.slots.pop_first()
         {
             if let Some(service) = draft.service(&id).cloned() {
-                look_at(draft, &service, slot, migrates.is_some());
+                look_at(draft, &service, slot, self.migration.uses_history);
             }
         }
-        if let Some(cluster) = migrates.filter(|_| !self.has_more()) {
-            draft.put(Cluster { volumes_migrated: true, ..Cluster::clone(&cluster) });
+        if !self.has_more() {
+            self.migration.finish(draft);
         }
     }
 
     fn has_more(&self) -> bool {
-        !self.services.is_empty() || !self.slots.is_empty()
+        !self.copies.is_empty() || !self.services.is_empty() || !self.slots.is_empty()
     }
 
     fn deadline(&self) -> Option<Timestamp> {
@@ -94,17 +100,24 @@ impl Binder {
             {
                 self.slots.extend(store.task(&id).map(|task| (service_id, task.slot)));
             }
-            // With a second node that mounts the same file server, the first one's task may leave.
-            Touched::Volume(id) => {
-                let Some(changed) = store.volume_location(&id).filter(|it| it.remote) else {
-                    return;
-                };
-                for binding in store.copies_of(&changed.name).flat_map(|copy| &copy.bindings) {
-                    let service = store.service_by_name(&binding.service);
-                    self.slots.extend(service.map(|it| (Id::of(&it.id), binding.slot)));
-                }
-            }
+            Touched::Volume(id) => drop(self.copies.insert(id)),
             _ => {}
+        }
+    }
+
+    /// A change of one copy may concern the tasks that are bound to any copy of its volume.
+    fn look_at_copy(&mut self, draft: &mut Draft<'_>, ids: &mut IdSource, id: &Id) {
+        let Some(copy) = draft.volume_location(id).cloned() else { return };
+        // A new copy is stamped when its task is assigned.
+        if copy.state() != VolumeState::New {
+            stamps::identify(draft, ids, &copy);
+        }
+        if copy.latest_stamp().is_some() {
+            stamps::retire_superseded(draft, &copy.name);
+        }
+        for binding in draft.bound_copies(&copy.name).flat_map(|copy| &copy.bindings) {
+            let service = draft.service_by_name(&binding.service);
+            self.slots.extend(service.map(|it| (Id::of(&it.id), binding.slot)));
         }
     }
 
@@ -135,18 +148,7 @@ fn may_bind(service: &Service) -> bool {
         && service.spec.iter().chain(&service.previous_spec).any(has_local_volume)
 }
 
-/// A service of an older release, with that release's wait for a dead node as its own setting.
-fn with_former_default(service: &Service) -> Service {
-    let mut service = service.clone();
-    for spec in service.spec.iter_mut().chain(&mut service.previous_spec) {
-        if has_local_volume(spec) && spec.reschedule_after_ns().is_none() {
-            spec.set_reschedule_after_ns(u64::try_from(RESCHEDULE_AFTER.as_nanos()).ok());
-        }
-    }
-    service
-}
-
-/// Binds a slot to the node on which its task runs, and marks its tasks.
+/// Binds a slot that has no binding to the copy on which its task runs, and marks its tasks.
 ///
 /// * `uses_history` - without a running task, the one that ran last counts.
 fn look_at(draft: &mut Draft<'_>, service: &Service, slot: u64, uses_history: bool) {
@@ -162,33 +164,33 @@ fn look_at(draft: &mut Draft<'_>, service: &Service, slot: u64, uses_history: bo
         .filter(counts)
         .max_by_key(|task| (runs(task), task.running_at_ns, task.version()));
     if let Some(task) = last {
-        for volume in task.local_volumes(service).iter().filter(|it| it.is_exclusive) {
-            if !runs_elsewhere(draft, service, task, &volume.name) {
-                bind(draft, service, task, &volume.name, true);
+        for volume in volumes_of(draft, service, task).iter().filter(|it| it.is_exclusive) {
+            let own = own_copy(draft, service.name(), &volume.name);
+            if own.is_none_or(|copy| copy.node_id == task.node_id || copy.remote) {
+                bind(draft, service, task, &volume.name);
             }
         }
     }
     for task in tasks.iter().filter(|task| is_live(task)) {
         mark(draft, service, task);
-        if task.state() < TaskState::Running && is_in_charge(task) && can_return(draft, task) {
+        let Some(task) = draft.task(&task.id).filter(|it| is_in_charge(it)).cloned() else {
+            continue;
+        };
+        if is_astray(draft, service, &task) {
             draft.edit_task(&task.id, |task| task.displaced = true);
+        } else {
+            use_permissions(draft, &task);
+            stamps::follow_copies(draft, service, &task);
         }
     }
 }
 
-/// Whether a task's data is on another node after all, as when a new constraint was rolled back.
-fn can_return(store: &Store, task: &Task) -> bool {
-    let home =
-        Home::of(store, task, |node| node.id != task.node_id && node.state() != NodeState::Ready);
-    matches!(home, Home::On { .. }) && !home.allows(&Id::of(&task.node_id))
-}
-
-/// Whether another task of the service is on the copy that it is bound to, as during a scale-down.
-fn runs_elsewhere(store: &Store, service: &Service, task: &Task, name: &str) -> bool {
-    store.copies_of(name).filter(|copy| copy.node_id != task.node_id).any(|copy| {
-        let mounts = |other: &Task| other.local_volumes(service).iter().any(|it| it.name == name);
-        let mut others = store.tasks_of_service_on(&copy.node_id, &service.id);
-        copy.binding(service.name()).is_some_and(|binding| binding.confirmed)
-            && others.any(|other| is_live(other) && is_in_charge(other) && mounts(other))
+/// Whether the only task of a service has mounted another copy than the one that the service is
+/// bound to. It was one of several replicas then, which nobody checks.
+fn is_astray(store: &Store, service: &Service, task: &Task) -> bool {
+    task.local_volumes(service).iter().filter(|it| it.is_exclusive).any(|volume| {
+        let own = own_copy(store, service.name(), &volume.name);
+        own.is_some_and(|copy| copy.node_id != task.node_id && !copy.remote)
+            && task.expected_copies.iter().all(|it| it.name != volume.name)
     })
 }

@@ -2,53 +2,72 @@
 //!
 //! For each volume of which the service has one copy, the first rule that gives a node applies:
 //!
-//! 1. the copy that the service is bound to, unless a new constraint excludes its node;
+//! 1. the copy that the service is bound to;
 //! 2. copies that other services are bound to, so that a backup job finds its database;
 //! 3. any other current copy.
 //!
-//! The last two count only on nodes that meet the service's constraints.
+//! The last two count only on nodes that meet the service's constraints. If no rule gives a node,
+//! the task creates the volume, on any node that does not have an outdated copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::duration::NEVER_NS;
 use shoal_api::local_volume::MountedVolume;
-use shoal_api::{
-    Node, Service, ServiceSpec, Task, TaskState, VolumeBinding, VolumeLocation, VolumeState,
-    constraint,
-};
+use shoal_api::{Node, Service, Task, TaskState, VolumeLocation, VolumeState};
 
-use super::location::{bound_services, volumes_of_slot};
+use super::location::{
+    bound_services, describe, fault, hostname, is_learning, meets_constraints, own_copy,
+    volumes_of, volumes_of_slot,
+};
 use crate::id::Id;
 use crate::orchestrator::is_wanted;
 use crate::store::Store;
+
+const LEARNING: &str = "waits for the nodes to list their volumes after the cluster's recovery";
 
 /// Where a task may run, as far as its volumes decide.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Home {
     /// No volume ties it to a node.
     Anywhere,
+    /// Anywhere but on these nodes, each of which has an outdated copy of that volume.
+    Except(BTreeMap<Id, String>),
     /// On one of these nodes, which have `volume` and all its others.
     On { volume: String, nodes: BTreeSet<Id> },
-    /// Nowhere until the move of this volume ends.
-    Moving(String),
-    /// Nowhere until this node has the volume again, or a user gives it up.
-    Missing(String, Id),
-    /// Nowhere, since no node has both of these volumes. Each comes with a node that has it.
-    Split([(String, Id); 2]),
+    /// Nowhere, for this reason.
+    Nowhere(String),
+}
+
+/// How much a copy is likely to be a service's data, in ascending order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    /// It was imported, or its binding was lost in a restore, and the constraints exclude its node.
+    /// The task waits rather than create another.
+    Excluded,
+    Unstamped,
+    Stamped,
+    OfRemovedService,
+    /// Another service is bound to it.
+    Shared,
+    Own,
 }
 
 impl Home {
     /// * `is_lost` - whether the task has waited long enough for a node.
     pub(crate) fn of(store: &Store, task: &Task, mut is_lost: impl FnMut(&Node) -> bool) -> Self {
         let Some(service) = store.service(&task.service_id) else { return Self::Anywhere };
-        let mut home = Self::Anywhere;
-        for MountedVolume { name, is_exclusive } in task.local_volumes(service) {
-            let nodes = if is_exclusive {
-                nodes_with(store, service, &name, &mut is_lost)
-            } else {
-                BTreeSet::new()
+        let (mut home, mut outdated) = (Self::Anywhere, BTreeMap::new());
+        for MountedVolume { name, is_exclusive, .. } in volumes_of(store, service, task) {
+            if is_exclusive && is_learning(store) {
+                return Self::Nowhere(LEARNING.to_owned());
+            }
+            let copies = match is_exclusive {
+                true => copies_for(store, service, &name, &mut is_lost),
+                false => Vec::new(),
             };
+            let nodes: BTreeSet<_> = copies.iter().map(|copy| Id::of(&copy.node_id)).collect();
             let may_use = |node: &String| match task.per_node {
                 true => task.node_id == *node,
                 false => nodes.is_empty() || nodes.contains(&Id::of(node)),
@@ -57,16 +76,28 @@ impl Home {
                 && (may_use(&source.node_id)
                     || source.moving.iter().any(|it| may_use(&it.target_node_id)))
             {
-                return Self::Moving(name);
+                return Self::Nowhere(format!("waits for volume {name}, which is being moved"));
             }
-            let Some(&first) = nodes.first() else { continue };
-            if store.copy_on(&name, &first).is_some_and(|it| it.state() == VolumeState::Missing) {
-                return Self::Missing(name, first);
+            let Some(first) = copies.first() else {
+                let others = store.copies_of(&name).take_while(|_| is_exclusive);
+                let others = others.filter(|copy| copy.has_outdated_files());
+                outdated.extend(others.map(|copy| (Id::of(&copy.node_id), name.clone())));
+                continue;
+            };
+            if let Some(fault) = fault(store, first) {
+                let [problem, remedy] = describe(store, first, fault);
+                return Self::Nowhere(format!(
+                    "waits for volume {name}, which {problem}: {remedy}"
+                ));
             }
             home = match home {
                 Self::On { volume, nodes: others } if others.is_disjoint(&nodes) => {
                     let other = others.first().copied().unwrap_or_default();
-                    return Self::Split([(volume, other), (name, first)]);
+                    let (here, there) = (hostname(store, &other), hostname(store, &first.node_id));
+                    return Self::Nowhere(format!(
+                        "waits for volumes {volume} on node {here} and {name} on node {there}: \
+                         colocate them with `shoal volume move {name} {here}`"
+                    ));
                 }
                 Self::On { volume, nodes: others } if others.len() <= nodes.len() => {
                     Self::On { volume, nodes: &others & &nodes }
@@ -77,58 +108,95 @@ impl Home {
                 _ => Self::On { volume: name, nodes },
             };
         }
-        home
+        home.without(store, outdated)
+    }
+
+    /// * `outdated` - nodes with an outdated copy of a volume that the task would create.
+    fn without(self, store: &Store, mut outdated: BTreeMap<Id, String>) -> Self {
+        match self {
+            _ if outdated.is_empty() => self,
+            Self::On { volume, mut nodes } => {
+                outdated.retain(|node, _| nodes.remove(node));
+                match nodes.is_empty() {
+                    true => Self::Nowhere(Self::advice(store, &outdated)),
+                    false => Self::On { volume, nodes },
+                }
+            }
+            _ => Self::Except(outdated),
+        }
+    }
+
+    /// What to do about a task that fits only on nodes with outdated copies.
+    pub(crate) fn advice(store: &Store, outdated: &BTreeMap<Id, String>) -> String {
+        let Some((node, name)) = outdated.first_key_value() else { return String::new() };
+        let node = hostname(store, node);
+        format!(
+            "waits for a node without an outdated copy of volume {name}: use that of {node} with \
+             `shoal volume move --use-existing {name} {node}`, or delete it with `shoal volume rm \
+             --force --node {node} {name}`"
+        )
     }
 
     pub(crate) fn allows(&self, node: &Id) -> bool {
         match self {
             Self::Anywhere => true,
+            Self::Except(outdated) => !outdated.contains_key(node),
             Self::On { nodes, .. } => nodes.contains(node),
-            Self::Moving(_) | Self::Missing(..) | Self::Split(_) => false,
+            Self::Nowhere(_) => false,
         }
     }
 }
 
-/// The nodes whose copy of a volume a service may use; empty if it may begin a new one.
-pub(super) fn nodes_with(
-    store: &Store,
+/// The copies of a volume that a service may use; none if it may create one.
+pub(super) fn copies_for<'s>(
+    store: &'s Store,
     service: &Service,
     name: &str,
     is_lost: &mut impl FnMut(&Node) -> bool,
-) -> BTreeSet<Id> {
+) -> Vec<&'s Arc<VolumeLocation>> {
+    let own = own_copy(store, service.name(), name).map(|copy| &copy.id);
     let mut ranked = Vec::new();
     for copy in store.copies_of(name).filter(|copy| copy.is_active()) {
+        let node = store.node(&copy.node_id);
         // A backup of an empty copy would succeed, so a job waits as long as its database.
         let waits =
             || service.mode().is_job() && bound_services(store, copy).any(|it| !it.mode().is_job());
-        let Some(node) = store.node(&copy.node_id).filter(|node| !is_lost(node) || waits()) else {
+        if node.map_or_else(|| reschedule_after(service).is_some(), |it| is_lost(it)) && !waits() {
             continue;
-        };
-        let rank = match copy.binding(service.name()) {
-            binding if is_excluded(service, binding, node) => continue,
-            Some(binding) => 3 + u8::from(binding.confirmed),
-            None if bound_services(store, copy).next().is_some() => 2,
-            None => u8::from(!copy.bindings.is_empty()),
+        }
+        let is_excluded = || node.is_some_and(|node| !meets_constraints(service, node));
+        let is_stamped = copy.latest_stamp().is_some();
+        let rank = if own == Some(&copy.id) && (has_data(copy) || !is_excluded()) {
+            Rank::Own
+        } else if bound_services(store, copy).next().is_some() {
+            if is_excluded() { continue } else { Rank::Shared }
+        } else if fault(store, copy).is_some() {
+            continue;
+        } else if is_excluded() {
+            if is_stamped && copy.bindings.is_empty() { Rank::Excluded } else { continue }
+        } else if !copy.bindings.is_empty() {
+            Rank::OfRemovedService
+        } else if is_stamped {
+            Rank::Stamped
+        } else {
+            Rank::Unstamped
         };
         ranked.push((rank, copy));
     }
     let best = ranked.iter().map(|(rank, _)| *rank).max();
     let is_remote = ranked.iter().any(|(rank, copy)| Some(*rank) == best && copy.remote);
     ranked.retain(|(rank, copy)| Some(*rank) == best || is_remote && copy.remote);
-    ranked.iter().map(|(_, copy)| Id::of(&copy.node_id)).collect()
+    if is_remote {
+        // The data outlives any one of the nodes that mount it.
+        let fits = |node: &Arc<Node>| meets_constraints(service, node);
+        ranked.retain(|(_, copy)| store.node(&copy.node_id).is_some_and(fits));
+    }
+    ranked.into_iter().map(|(_, copy)| copy).collect()
 }
 
-/// Whether a node fails a constraint that the service has not had since it was bound. A node
-/// that loses a label or its role keeps the task: nobody has decided about the data.
-pub(super) fn is_excluded(service: &Service, binding: Option<&VolumeBinding>, node: &Node) -> bool {
-    let known = binding.and_then(|it| constraint::parse(&it.constraints).ok()).unwrap_or_default();
-    let mut new = constraint::parse(constraints(service)).unwrap_or_default();
-    new.retain(|constraint| !known.contains(constraint));
-    !constraint::matches(&new, node)
-}
-
-pub(super) fn constraints(service: &Service) -> &[String] {
-    service.spec.as_ref().map_or(&[], ServiceSpec::constraints)
+/// Whether a task may have written to a copy.
+pub(super) fn has_data(copy: &VolumeLocation) -> bool {
+    copy.state() != VolumeState::New || copy.found.is_some()
 }
 
 /// The volumes that keep an assigned task on its node.
@@ -137,11 +205,11 @@ pub(super) fn bound_volumes(store: &Store, service: &Service, task: &Task) -> Ve
     let holds = |copy: &VolumeLocation| {
         let has_twin =
             copy.remote && store.copies_of(&copy.name).any(|it| it.remote && it.id != copy.id);
-        let binding = copy.binding(service.name());
-        binding.is_some() && !is_excluded(service, binding, node) && !has_twin
+        let may_leave = (copy.remote || !has_data(copy)) && !meets_constraints(service, node);
+        copy.binding(service.name()).is_some() && !has_twin && !may_leave
     };
-    let names =
-        task.local_volumes(service).into_iter().filter(|it| it.is_exclusive).map(|it| it.name);
+    let volumes = volumes_of(store, service, task).into_iter();
+    let names = volumes.filter(|it| it.is_exclusive).map(|it| it.name);
     names.filter(|name| store.copy_on(name, &node.id).is_some_and(|copy| holds(copy))).collect()
 }
 
@@ -156,14 +224,13 @@ pub(crate) fn reschedule_after(service: &Service) -> Option<Duration> {
 pub(crate) fn bound_slot(store: &Store, service: &Service) -> Option<u64> {
     let volume =
         volumes_of_slot(service, 1).into_iter().next().filter(|_| !has_slot_volumes(service))?;
-    let is_own = |copy: &&std::sync::Arc<VolumeLocation>| {
-        copy.binding(service.name()).is_some_and(|binding| binding.confirmed)
-    };
-    let copy = store.copies_of(&volume.name).find(is_own)?;
+    let copy = own_copy(store, service.name(), &volume.name)?;
+    let slot = copy.binding(service.name())?.slot;
     let tasks =
         store.tasks_of_service_on(&copy.node_id, &service.id).filter(|task| is_wanted(task));
     let tasks = tasks.filter(|task| task.local_volumes(service).contains(&volume));
-    tasks.min_by_key(|task| (task.state() != TaskState::Running, task.slot)).map(|task| task.slot)
+    let first = tasks.min_by_key(|it| (it.slot != slot, it.state() != TaskState::Running, it.slot));
+    Some(first.map_or(slot, |task| task.slot))
 }
 
 /// Whether each slot has a volume of its own. Then a scale-down removes the highest slots, since a

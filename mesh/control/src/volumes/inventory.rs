@@ -9,9 +9,11 @@ use std::time::Duration;
 use shoal_api::limits::MOST_REPORTED_VOLUMES;
 use shoal_api::local_volume::is_valid_name;
 use shoal_api::time::Timestamp;
-use shoal_api::{Kind, VolumeLocation, VolumeReport, VolumeState};
+use shoal_api::{Cluster, Kind, VolumeLocation, VolumeReport, VolumeStamp, VolumeState};
 
-use super::location::{bound_services, edit, is_enabled, knows_locations, upsert, users};
+use super::home::has_data;
+use super::location::{bound_services, displace, edit, is_enabled, knows_locations, upsert, users};
+use super::stamps;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::role::{Role, StepContext};
@@ -19,8 +21,8 @@ use crate::store::Store;
 
 /// For each location that a report has changed, the node's next report waits this long.
 const DELAY_PER_CHANGE: Duration = Duration::from_millis(20);
-/// How long tasks wait for a new session's first report. A Docker Engine may not respond.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long new tasks wait for the nodes' reports after a forced recovery.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nodes' last reports. They are kept, since the batch that stores one may be lost.
 #[derive(Debug, Default)]
@@ -29,40 +31,42 @@ pub(crate) struct Inventory {
     /// Nodes whose report, or removal, is not stored yet.
     due: BTreeSet<Id>,
     next: Option<Timestamp>,
-    /// Nodes whose new session has not listed their volumes yet, and until when tasks wait for it.
-    awaited: BTreeMap<Id, Timestamp>,
-    /// After an upgrade, until when tasks wait for every node's first report.
-    learning_until: Timestamp,
+    /// Whether stamps were enabled when the reports were stored.
+    has_stamps: bool,
+    /// After a forced recovery, until when this leader waits for the nodes' reports.
+    learning_until: Option<Timestamp>,
 }
 
 #[derive(Debug, Default)]
 struct Report {
-    /// Each name with whether the volume is remote.
-    volumes: BTreeMap<String, bool>,
+    volumes: BTreeMap<String, Listed>,
     is_complete: bool,
     not_before: Timestamp,
 }
 
-impl Inventory {
-    /// A node may have booted without the disk of its volumes.
-    pub(crate) fn session_opened(&mut self, draft: &Draft<'_>, node: Id) {
-        if draft.volumes_on(&node).any(|copy| copy.reported && !copy.bindings.is_empty()) {
-            self.awaited.insert(node, draft.now() + REPORT_TIMEOUT);
-        }
-    }
+#[derive(Debug)]
+enum Listed {
+    Local(Option<VolumeStamp>),
+    Remote,
+}
 
+impl Inventory {
     pub(crate) fn heard(&mut self, node: Id, stated: VolumeReport) {
-        let VolumeReport { local, remote, truncated } = stated;
+        let VolumeReport { local, remote, truncated, mut stamps } = stated;
         let report = self.reports.entry(node).or_default();
         report.is_complete = !truncated && local.len() + remote.len() <= MOST_REPORTED_VOLUMES;
-        let names = remote
-            .into_iter()
-            .map(|name| (name, true))
-            .chain(local.into_iter().map(|name| (name, false)));
-        report.volumes =
-            names.take(MOST_REPORTED_VOLUMES).filter(|(name, _)| is_valid_name(name)).collect();
+        let local = local.into_iter().map(|name| {
+            let stamp = stamps.remove(&name).filter(VolumeStamp::is_well_formed);
+            (name, Listed::Local(stamp))
+        });
+        let mut all = BTreeMap::new();
+        let listed = local.chain(remote.into_iter().map(|name| (name, Listed::Remote)));
+        for (name, it) in listed.take(MOST_REPORTED_VOLUMES).filter(|it| is_valid_name(&it.0)) {
+            // Both runtimes may have a volume of this name.
+            all.entry(name).or_insert(it);
+        }
+        report.volumes = all;
         self.due.insert(node);
-        self.awaited.remove(&node);
     }
 }
 
@@ -73,47 +77,47 @@ impl Role for Inventory {
             orphans.map(|it| Id::of(&it.node_id)).chain(self.reports.keys().copied()).collect();
     }
 
-    fn step(
-        &mut self,
-        draft: &mut Draft<'_>,
-        news: &BTreeSet<Touched>,
-        context: &mut StepContext<'_>,
-    ) {
-        self.awaited.retain(|_, until| *until > draft.now());
-        context.unlisted = self.awaited.keys().copied().collect();
-        context.is_learning_volumes = self.is_learning(draft);
-        self.due.extend(news.iter().filter_map(|touched| match touched {
-            Touched::Node(id) if draft.node(id).is_none() => Some(*id),
-            _ => None,
-        }));
-        self.next = None;
-        if self.due.is_empty() || !is_enabled(draft) {
-            return;
+    fn step(&mut self, draft: &mut Draft<'_>, news: &BTreeSet<Touched>, _: &mut StepContext<'_>) {
+        let has_stamps = stamps::are_enabled(draft);
+        if std::mem::replace(&mut self.has_stamps, has_stamps) != has_stamps {
+            self.due.extend(self.reports.keys());
         }
-        for node in std::mem::take(&mut self.due) {
-            if let Err(at) = self.store(draft, node) {
-                self.due.insert(node);
-                self.next = self.next.into_iter().chain([at]).min();
+        let nodes = news.iter().filter_map(|touched| match touched {
+            Touched::Node(id) => Some(*id),
+            Touched::Volume(id) => draft.volume_location(id).map(|copy| Id::of(&copy.node_id)),
+            _ => None,
+        });
+        self.due.extend(nodes.filter(|id| draft.node(id).is_none()));
+        self.next = None;
+        if is_enabled(draft) {
+            for node in std::mem::take(&mut self.due) {
+                if let Err(at) = self.store(draft, node) {
+                    self.due.insert(node);
+                    self.next = self.next.into_iter().chain([at]).min();
+                }
             }
         }
+        self.learn(draft);
     }
 
     fn deadline(&self) -> Option<Timestamp> {
-        self.next
+        self.next.into_iter().chain(self.learning_until).min()
     }
 }
 
 impl Inventory {
-    /// Whether a node may have volumes from before an upgrade of which the store knows nothing. The
-    /// last manager's restart both enables locations and may bring a leader without any report.
-    fn is_learning(&mut self, draft: &Draft<'_>) -> bool {
-        let is_upgrade = draft.cluster().is_some_and(|cluster| !cluster.volumes_migrated);
-        if is_upgrade && is_enabled(draft) && draft.services().next().is_some() {
-            self.learning_until = draft.now() + REPORT_TIMEOUT;
+    /// Lets bound tasks start again once a recovered store has every node's report.
+    fn learn(&mut self, draft: &mut Draft<'_>) {
+        let Some(cluster) = draft.cluster().filter(|it| it.learns_volumes) else {
+            self.learning_until = None;
+            return;
+        };
+        let until = *self.learning_until.get_or_insert_with(|| draft.now() + REPORT_TIMEOUT);
+        let is_unknown = |id: Id| !self.reports.contains_key(&id) || self.due.contains(&id);
+        let waits = draft.nodes().any(|node| knows_locations(node) && is_unknown(Id::of(&node.id)));
+        if !waits || until <= draft.now() {
+            draft.put(Cluster { learns_volumes: false, ..Cluster::clone(cluster) });
         }
-        let is_unheard = |id| !self.reports.contains_key(&Id::of(id));
-        draft.now() < self.learning_until
-            && draft.nodes().any(|node| knows_locations(node) && is_unheard(&node.id))
     }
 
     /// Makes the locations on a node agree with its report, or returns when to go on with that.
@@ -123,7 +127,11 @@ impl Inventory {
         room(draft)?;
         if draft.node(&node).is_none() {
             self.reports.remove(&node);
-            for copy in draft.volumes_on(&node).cloned().collect::<Vec<_>>() {
+            // Its tasks wait for a bound copy until a user gives that up.
+            let is_needed =
+                |it: &VolumeLocation| !it.bindings.is_empty() && !it.remote && has_data(it);
+            let unneeded = draft.volumes_on(&node).filter(|it| !is_needed(it));
+            for copy in unneeded.cloned().collect::<Vec<_>>() {
                 room(draft)?;
                 draft.remove(Kind::VolumeLocation, &copy.id);
             }
@@ -154,7 +162,7 @@ impl Report {
             note_absence(draft, &copy);
         }
         let mut count = draft.volumes_on(node).count();
-        for (name, is_remote) in &self.volumes {
+        for (name, listed) in &self.volumes {
             if !draft.has_room() {
                 return false;
             }
@@ -164,20 +172,85 @@ impl Report {
                 }
                 count += 1;
             }
-            // A task that is being prepared has created it anew; otherwise it is back.
-            let is_back = draft.copy_on(name, node).is_some_and(|copy| {
-                copy.state() == VolumeState::Missing
-                    && users(draft, copy).iter().all(|(task, _)| task.running_at_ns != 0)
-            });
+            let known = draft.copy_on(name, node).cloned();
+            let is_needed = known.iter().any(|it| bound_services(draft, it).next().is_some());
+            let has_stamps = stamps::are_enabled(draft);
+            let mut is_void = false;
             upsert(draft, (name, node), VolumeState::Current, |copy| {
-                (copy.reported, copy.remote) = (true, *is_remote);
-                if is_back {
-                    copy.set_state(VolumeState::Current);
+                (copy.reported, copy.remote) = (true, matches!(listed, Listed::Remote));
+                match listed {
+                    Listed::Local(found) => {
+                        is_void = note_stamp(copy, found.clone().filter(|_| has_stamps), is_needed);
+                    }
+                    Listed::Remote => {
+                        (copy.stamp, copy.found, copy.adopts) = (None, None, false);
+                        note_stamp(copy, None, is_needed);
+                    }
                 }
             });
+            if let Some(copy) = known.filter(|_| is_void) {
+                displace(draft, &copy);
+                edit(draft, &copy, |copy| copy.bindings.clear());
+            }
         }
         true
     }
+}
+
+/// Follows what a node has found on its disk. Returns whether a permission to create the copy is
+/// void, because the node has had one all along.
+///
+/// * `is_needed` - an existing service is bound to the copy.
+fn note_stamp(copy: &mut VolumeLocation, found: Option<VolumeStamp>, is_needed: bool) -> bool {
+    use VolumeState::{Current, Missing, New, Outdated};
+
+    let before = std::mem::replace(&mut copy.found, found.clone());
+    let (state, is_bound) = (copy.state(), !copy.bindings.is_empty());
+    let generation = |stamp: &Option<VolumeStamp>| stamp.as_ref().map(|it| it.generation);
+    let was_written = copy.stamp.is_some() && generation(&before) == generation(&copy.stamp);
+    let is_same_data =
+        |it: &VolumeStamp| copy.stamp.as_ref().is_none_or(|own| own.identity == it.identity);
+    let is_news = |it: &VolumeStamp| match &copy.stamp {
+        Some(own) if it.generation == own.generation && !it.outdated => !is_same_data(it),
+        own => it.replaces(own.as_ref()),
+    };
+    let next = match &found {
+        // The disk is as the managers want it.
+        _ if found == copy.stamp => {
+            copy.adopts = false;
+            if state == Missing { Current } else { state }
+        }
+        Some(it) if state == New => {
+            let is_older = !is_news(it);
+            copy.stamp = is_older.then(|| VolumeStamp { outdated: true, ..it.clone() });
+            if it.outdated || is_older { Outdated } else { Current }
+        }
+        // The node knows more than the managers, as after a restore.
+        Some(it) if is_news(it) => {
+            let follows = !it.outdated && (is_same_data(it) || copy.adopts);
+            copy.adopts = false;
+            if !is_bound {
+                copy.stamp = None;
+                if it.outdated { Outdated } else { Current }
+            } else if follows {
+                copy.stamp.clone_from(&found);
+                Current
+            } else {
+                Missing
+            }
+        }
+        // The volume was deleted and created again, and no service misses the old one.
+        None if was_written && !is_needed => {
+            (copy.stamp, copy.bindings) = (None, Vec::new());
+            Current
+        }
+        _ if was_written && state == Current => Missing,
+        // The node has yet to write the stamp.
+        _ if copy.adopts && state == Missing => Current,
+        _ => state,
+    };
+    copy.set_state(next);
+    state == New && next != New
 }
 
 /// A complete report lacks a copy.
@@ -194,8 +267,10 @@ fn note_absence(draft: &mut Draft<'_>, copy: &VolumeLocation) {
         return draft.remove(Kind::VolumeLocation, &copy.id);
     }
     // Its disk may only be unmounted, so the task still goes nowhere else.
+    // Files that appear there later are not those that the node was told to stamp.
+    let adopts = copy.adopts && !stamps::are_known_to(draft, &copy.node_id);
     edit(draft, copy, |copy| {
-        copy.reported = false;
+        (copy.reported, copy.found, copy.adopts) = (false, None, adopts);
         if copy.state() == VolumeState::Current {
             copy.set_state(VolumeState::Missing);
         }

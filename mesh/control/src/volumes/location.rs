@@ -1,18 +1,20 @@
 //! Reads and writes single volume locations.
 
+use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use shoal_api::features::Feature;
 use shoal_api::local_volume::MountedVolume;
+use shoal_api::stamp::Fault;
 use shoal_api::{
-    Node, NodeAvailability, NodeState, Obstacle, Service, Task, TaskState, VolumeLocation,
-    VolumeState,
+    Node, NodeAvailability, NodeState, Obstacle, Service, ServiceMode, ServiceSpec, Task,
+    TaskState, VolumeLocation, VolumeState, constraint,
 };
 
 use crate::draft::Draft;
 use crate::id::Hasher;
-use crate::orchestrator::new_task;
+use crate::orchestrator::{is_wanted, new_task};
 use crate::store::Store;
 
 /// Whether a node's release reports its volumes and, on a manager, can store their locations.
@@ -23,6 +25,11 @@ pub(super) fn knows_locations(node: &Node) -> bool {
 /// Whether locations may be written: an older manager could not apply them.
 pub(super) fn is_enabled(store: &Store) -> bool {
     store.managers_support(Feature::VOLUME_LOCATIONS.level)
+}
+
+/// Whether the nodes may know of newer copies than the store.
+pub(super) fn is_learning(store: &Store) -> bool {
+    store.cluster().is_some_and(|cluster| cluster.learns_volumes)
 }
 
 /// Changes a node's copy of a volume, and returns its id.
@@ -74,6 +81,58 @@ pub(super) fn volumes_of_slot(service: &Service, slot: u64) -> Vec<MountedVolume
     Task { job_iteration: 1, ..task }.local_volumes(service)
 }
 
+/// The volumes that a task mounts. When a service grows, one slot keeps the copy that it is bound
+/// to; if that slot is empty, the next task to be assigned takes it.
+pub(super) fn volumes_of(store: &Store, service: &Service, task: &Task) -> Vec<MountedVolume> {
+    let mut volumes = task.local_volumes(service);
+    if service.mode() != ServiceMode::Replicated {
+        return volumes;
+    }
+    let is_empty = |slot| !store.tasks_of_slot(&service.id, slot).any(|it| is_wanted(it));
+    let holds = |slot| slot == task.slot || task.state() <= TaskState::Assigned && is_empty(slot);
+    for volume in volumes.iter_mut().filter(|it| !it.is_exclusive) {
+        let mut bindings =
+            store.bound_copies(&volume.name).filter_map(|it| it.binding(service.name()));
+        volume.is_exclusive = bindings.any(|binding| holds(binding.slot));
+    }
+    volumes
+}
+
+/// The copy of a volume that a service is bound to.
+pub(super) fn own_copy<'s>(
+    store: &'s Store,
+    service: &str,
+    name: &str,
+) -> Option<&'s Arc<VolumeLocation>> {
+    let bound = store.bound_copies(name).filter_map(|copy| Some((copy.binding(service)?, copy)));
+    bound.max_by_key(|(binding, _)| binding.confirmed).map(|(_, copy)| copy)
+}
+
+/// What is wrong with a bound copy.
+pub(super) fn fault<'s>(store: &'s Store, copy: &VolumeLocation) -> Option<Fault<'s>> {
+    copy.fault(store.node(&copy.node_id).is_some(), store.copies_of(&copy.name).map(|it| &**it))
+}
+
+/// The problem and the remedy.
+pub(super) fn describe(store: &Store, copy: &VolumeLocation, fault: Fault<'_>) -> [String; 2] {
+    fault.describe(copy, |id| hostname(store, id).to_owned())
+}
+
+/// Whether a node meets a service's constraints.
+pub(super) fn meets_constraints(service: &Service, node: &Node) -> bool {
+    let constraints = service.spec.as_ref().map_or(&[][..], ServiceSpec::constraints);
+    constraint::matches(&constraint::parse(constraints).unwrap_or_default(), node)
+}
+
+/// Has the orchestrators replace the tasks that are bound to a copy.
+pub(super) fn displace(draft: &mut Draft<'_>, copy: &VolumeLocation) {
+    for (task, is_exclusive) in users(draft, copy) {
+        if is_exclusive && is_wanted(&task) {
+            draft.edit_task(&task.id, |task| task.displaced = true);
+        }
+    }
+}
+
 /// The services that are bound to a copy, exist, and still mount it.
 pub(super) fn bound_services<'s>(
     store: &'s Store,
@@ -89,7 +148,7 @@ pub(super) fn bound_services<'s>(
 /// The tasks that mount a copy and have not ended, each with whether it is its service's only one.
 pub(super) fn users(store: &Store, copy: &VolumeLocation) -> Vec<(Arc<Task>, bool)> {
     let mounts = |task: &Arc<Task>| {
-        let volumes = task.local_volumes(store.service(&task.service_id)?);
+        let volumes = volumes_of(store, store.service(&task.service_id)?, task);
         let volume = volumes.into_iter().find(|volume| volume.name == copy.name)?;
         Some((task.clone(), volume.is_exclusive))
     };
@@ -104,6 +163,15 @@ pub(super) fn is_live(task: &Task) -> bool {
 /// A node's host name, or its id if it was removed.
 pub(super) fn hostname<'s>(store: &'s Store, node_id: &'s str) -> &'s str {
     store.node(node_id).map_or(node_id, |node| node.hostname())
+}
+
+/// The host names of the nodes that have these copies, as a list for a message.
+pub(super) fn hostnames<'s>(
+    store: &'s Store,
+    copies: impl Iterator<Item = &'s Arc<VolumeLocation>>,
+) -> String {
+    let names: BTreeSet<_> = copies.map(|it| hostname(store, &it.node_id).to_owned()).collect();
+    constraint::abridged(names.into_iter())
 }
 
 /// Whether a node accepts new tasks.

@@ -1,4 +1,4 @@
-//! Users' requests about a volume's location: move, abandon and import.
+//! Users' requests about a volume's location: move, abandon, reset and import.
 //!
 //! The client copies the data of a move, under a lease. The source stays the copy in use until the
 //! one write that commits the move, so an interruption at any point leaves a whole copy in use.
@@ -11,15 +11,16 @@ use shoal_api::id::IdSource;
 use shoal_api::local_volume::{MOVE_LEASE, is_valid_name};
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
-    BeginVolumeMove, ExistingCopy, Kind, Node, NodeState, UpdateState, UpdateVolumeLocationRequest,
-    VolumeBinding, VolumeLocation, VolumeMove, VolumeState,
+    BeginVolumeMove, ExistingCopy, Kind, Node, NodeState, TaskState, UpdateState,
+    UpdateVolumeLocationRequest, VolumeBinding, VolumeLocation, VolumeMove, VolumeStamp,
+    VolumeState,
 };
 
-use super::bindings::note_constraints;
 use super::location::{
-    bound_services, edit, hostname, is_available, is_enabled, knows_locations, upsert, users,
-    volumes_of_slot,
+    bound_services, describe, displace, edit, fault, hostname, is_available, is_enabled,
+    knows_locations, upsert, users, volumes_of_slot,
 };
+use super::stamps::{self, retire};
 use crate::answer::WriteAnswer;
 use crate::draft::Draft;
 use crate::orchestrator::{is_stopped, is_wanted};
@@ -39,10 +40,16 @@ pub(crate) fn update(
     if !is_enabled(draft) {
         draft.managers().try_for_each(|node| check_release(node))?;
     }
-    let node = find_node(draft, &node_id)?;
+    // A bound copy outlives its node.
+    let node = find_node(draft, &node_id);
     let copy = find_copy(draft, &name, &node_id);
     let changed = match action.ok_or(Refusal::Empty)? {
-        Action::BeginMove(wish) => begin(draft, ids, &node, copy?, &wish)?,
+        Action::BeginMove(wish) => {
+            // A copy that is out of use can be taken back.
+            let takes_back = wish.existing() == ExistingCopy::Use && wish.target_node_id == node_id;
+            let own = draft.copy_on(&name, &node_id).filter(|_| takes_back).cloned();
+            begin(draft, ids, own.map_or(copy, Ok)?, &wish)?
+        }
         Action::RenewMove(id) => {
             let expires_at_ns = (draft.now() + MOVE_LEASE).nanos();
             let renew = |it: &mut VolumeLocation| {
@@ -50,7 +57,7 @@ pub(crate) fn update(
             };
             sources(draft, &id, &name)?.iter().map(|it| edit(draft, it, renew)).collect()
         }
-        Action::CommitMove(id) => commit(draft, &sources(draft, &id, &name)?)?,
+        Action::CommitMove(id) => commit(draft, ids, &sources(draft, &id, &name)?)?,
         Action::CancelMove(id) => {
             let sources = sources(draft, &id, &name)?;
             sources.iter().map(|it| edit(draft, it, |it| it.moving = None)).collect()
@@ -58,8 +65,9 @@ pub(crate) fn update(
         Action::Abandon(wish) => {
             let others = wish.others.iter().map(|name| find_copy(draft, name, &node_id));
             let copies = std::iter::once(copy).chain(others).collect::<Result<_, _>>()?;
-            abandon(draft, &node, &copies)?
+            abandon(draft, node.ok().as_deref(), &copies)?
         }
+        Action::Reset(wish) => vec![reset(draft, ids, &*node?, &*copy?, wish.dry_run)?],
         Action::Removed(_) => {
             if let Some(copy) =
                 draft.copy_on(&name, &node_id).filter(|it| users(draft, it).is_empty()).cloned()
@@ -72,11 +80,19 @@ pub(crate) fn update(
             return Err(Refusal::NotFound { what: "volume", id: name });
         }
         Action::Imported(_) => {
-            let state = VolumeState::Current;
-            vec![upsert(draft, (&name, &node_id), state, |copy| copy.set_state(state))]
+            let key = (&*name, &*node?.id);
+            let bound = draft.copy_on(key.0, key.1).filter(|it| !it.bindings.is_empty());
+            let stamp = stamps::next(draft, ids, &name, bound.and_then(|it| it.latest_stamp()));
+            vec![upsert(draft, key, VolumeState::Current, |copy| accept(copy, stamp))]
         }
     };
     Ok(WriteAnswer::VolumeLocations(changed))
+}
+
+/// Makes the files that a copy's node has now the current data.
+fn accept(copy: &mut VolumeLocation, stamp: Option<VolumeStamp>) {
+    (copy.adopts, copy.stamp, copy.start) = (stamp.is_some(), stamp, None);
+    copy.set_state(VolumeState::Current);
 }
 
 fn find_node(store: &Store, id: &str) -> Result<Arc<Node>, Refusal> {
@@ -97,9 +113,7 @@ fn check_release(node: &Node) -> Result<(), Refusal> {
 fn mounted_together(store: &Store, first: Arc<VolumeLocation>) -> Result<Copies, VolumeRefusal> {
     let is_mounted = |binding: &VolumeBinding, name: &str| {
         let service = store.service_by_name(&binding.service);
-        service.is_none_or(|it| {
-            volumes_of_slot(it, binding.slot).iter().any(|it| it.name == name && it.is_exclusive)
-        })
+        service.is_none_or(|it| volumes_of_slot(it, binding.slot).iter().any(|it| it.name == name))
     };
     let share_a_task = |a: &VolumeLocation, b: &VolumeLocation| {
         a.bindings.iter().any(|it| {
@@ -124,16 +138,16 @@ fn mounted_together(store: &Store, first: Arc<VolumeLocation>) -> Result<Copies,
 fn begin(
     draft: &mut Draft<'_>,
     ids: &mut IdSource,
-    source: &Node,
     copy: Arc<VolumeLocation>,
     wish: &BeginVolumeMove,
 ) -> Result<Vec<String>, Refusal> {
-    let target = find_node(draft, &wish.target_node_id)?;
-    let (volume, node) = (copy.name.clone(), source.hostname().to_owned());
-    if target.id == source.id {
+    let (source, target) = (draft.node(&copy.node_id), find_node(draft, &wish.target_node_id)?);
+    let (volume, node) = (copy.name.clone(), hostname(draft, &copy.node_id).to_owned());
+    let (copies, state) = (wish.existing() != ExistingCopy::Use, source.map(|it| it.state()));
+    if target.id == copy.node_id && (copies || is_in_use(draft, &copy)) {
         return Err(VolumeRefusal::SameNode { volume, node }.into());
     }
-    if wish.existing() != ExistingCopy::Use {
+    if let Some(source) = source.filter(|_| copies) {
         if source.state() != NodeState::Ready {
             return Err(VolumeRefusal::SourceDown { volume, node }.into());
         }
@@ -144,9 +158,12 @@ fn begin(
     let group = mounted_together(draft, copy)?;
     for copy in &group {
         if let Some((task, _)) =
-            users(draft, copy).first().filter(|_| source.state() == NodeState::Unknown)
+            users(draft, copy).first().filter(|_| state == Some(NodeState::Unknown))
         {
             return Err(VolumeRefusal::StillRunning { task: task.name(), node }.into());
+        }
+        if copies {
+            check_source(draft, copy)?;
         }
         check_users(draft, copy, &target)?;
         check_existing(draft, &copy.name, &target, wish.existing())?;
@@ -165,6 +182,19 @@ fn begin(
         edit(draft, copy, |copy| copy.moving = Some(moving.clone()))
     };
     Ok(group.iter().map(begin).collect())
+}
+
+/// Whether a task runs on a copy, and nothing is wrong with that.
+fn is_in_use(store: &Store, copy: &VolumeLocation) -> bool {
+    let runs = users(store, copy).iter().any(|(task, _)| task.state() >= TaskState::Starting);
+    runs && copy.is_active() && fault(store, copy).is_none()
+}
+
+/// Checks that a move would not spread the wrong files as the newest copy.
+fn check_source(store: &Store, copy: &VolumeLocation) -> Result<(), VolumeRefusal> {
+    let Some(fault) = fault(store, copy) else { return Ok(()) };
+    let [problem, remedy] = describe(store, copy, fault);
+    Err(VolumeRefusal::Faulty { volume: copy.name.clone(), problem, remedy })
 }
 
 fn check_available(target: &Node) -> Result<(), VolumeRefusal> {
@@ -222,15 +252,6 @@ fn check_existing(
     }
 }
 
-/// Has the orchestrators replace the tasks that are bound to a copy.
-fn displace(draft: &mut Draft<'_>, copy: &VolumeLocation) {
-    for (task, is_exclusive) in users(draft, copy) {
-        if is_exclusive && is_wanted(&task) {
-            draft.edit_task(&task.id, |task| task.displaced = true);
-        }
-    }
-}
-
 /// The sources of a move that is still going on.
 fn sources(draft: &Draft<'_>, id: &str, name: &str) -> Result<Copies, VolumeRefusal> {
     let sources =
@@ -241,7 +262,11 @@ fn sources(draft: &Draft<'_>, id: &str, name: &str) -> Result<Copies, VolumeRefu
         .ok_or_else(|| VolumeRefusal::Expired { volume: name.to_owned() })
 }
 
-fn commit(draft: &mut Draft<'_>, sources: &Copies) -> Result<Vec<String>, Refusal> {
+fn commit(
+    draft: &mut Draft<'_>,
+    ids: &mut IdSource,
+    sources: &Copies,
+) -> Result<Vec<String>, Refusal> {
     let moving = sources.first().and_then(|source| source.moving.as_ref()).ok_or(Refusal::Empty)?;
     let target = find_node(draft, &moving.target_node_id)?;
     check_available(&target)?;
@@ -253,18 +278,18 @@ fn commit(draft: &mut Draft<'_>, sources: &Copies) -> Result<Vec<String>, Refusa
         }
     }
     let commit = |source: &Arc<VolumeLocation>| {
-        let mut bindings = source.bindings.clone();
-        for binding in &mut bindings {
-            if let Some(service) = draft.service_by_name(&binding.service) {
-                note_constraints(binding, service);
-            }
-        }
+        let (name, bindings) = (&source.name, source.bindings.clone());
+        // Another service's copy stays what that service expects.
+        let shared = draft.copy_on(name, &target.id).filter(|it| it.id != source.id);
+        let is_shared = shared.is_some_and(|it| bound_services(draft, it).next().is_some());
+        let stamp = stamps::next(draft, ids, name, source.latest_stamp());
         retire(draft, source);
-        upsert(draft, (&source.name, &target.id), VolumeState::Current, |copy| {
+        upsert(draft, (name, &target.id), VolumeState::Current, |copy| {
             copy.bindings.retain(|it| source.binding(&it.service).is_none());
             copy.bindings.extend(bindings);
-            copy.start = None;
-            copy.set_state(VolumeState::Current);
+            if !is_shared {
+                accept(copy, stamp);
+            }
         })
     };
     Ok(sources.iter().map(commit).collect())
@@ -272,7 +297,7 @@ fn commit(draft: &mut Draft<'_>, sources: &Copies) -> Result<Vec<String>, Refusa
 
 fn abandon(
     draft: &mut Draft<'_>,
-    node: &Node,
+    node: Option<&Node>,
     copies: &Copies,
 ) -> Result<Vec<String>, VolumeRefusal> {
     // Where there is no data, nothing is left behind.
@@ -284,6 +309,7 @@ fn abandon(
                 group.iter().filter(is_needed).map(|it| it.name.as_str()).collect();
             return Err(VolumeRefusal::Together { volumes: volumes.join(" ") });
         }
+        let Some(node) = node else { continue };
         for (task, _) in users(draft, copy) {
             let fits = draft.service(&task.service_id).is_some_and(|it| placement_fits(it, node));
             if is_available(node) && fits && is_wanted(&task) {
@@ -301,10 +327,32 @@ fn abandon(
     Ok(copies.iter().map(abandon).collect())
 }
 
-/// Takes a copy out of use. Its data stays on its node.
-fn retire(draft: &mut Draft<'_>, copy: &VolumeLocation) -> String {
-    edit(draft, copy, |copy| {
-        (copy.bindings, copy.moving) = (Vec::new(), None);
-        copy.set_state(VolumeState::Outdated);
-    })
+/// Lets the tasks of a copy, whose files the client deletes, start on an empty one.
+fn reset(
+    draft: &mut Draft<'_>,
+    ids: &mut IdSource,
+    node: &Node,
+    copy: &VolumeLocation,
+    dry_run: bool,
+) -> Result<String, Refusal> {
+    let (volume, host) = (copy.name.clone(), node.hostname().to_owned());
+    if draft.is_moving(&copy.name) {
+        return Err(VolumeRefusal::Moving { volume }.into());
+    }
+    if node.state() != NodeState::Ready {
+        return Err(VolumeRefusal::SourceDown { volume, node: host }.into());
+    }
+    let users = users(draft, copy);
+    if let Some((task, _)) = users.iter().find(|(task, _)| task.state() >= TaskState::Starting) {
+        return Err(VolumeRefusal::Mounted { volume, task: task.name() }.into());
+    }
+    if dry_run {
+        return Ok(copy.id.clone());
+    }
+    displace(draft, copy);
+    let stamp = stamps::next(draft, ids, &copy.name, copy.latest_stamp());
+    Ok(edit(draft, copy, |copy| {
+        (copy.stamp, copy.found, copy.adopts, copy.reported) = (stamp, None, false, false);
+        copy.set_state(VolumeState::New);
+    }))
 }

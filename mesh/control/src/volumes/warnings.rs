@@ -1,13 +1,14 @@
-//! Warnings about tasks that start without their data.
+//! Warnings and log lines about the copies that tasks get.
 
 use std::collections::BTreeSet;
 
 use shoal_api::constraint::abridged;
-use shoal_api::local_volume::MountedVolume;
 use shoal_api::{Service, ServiceSpec, VolumeLocation, VolumeState};
 
-use super::home::{bound_slot, constraints, nodes_with};
-use super::location::{hostname, is_available, is_enabled, volumes_of_slot};
+use super::home::copies_for;
+use super::location::{
+    describe, fault, hostname, hostnames, is_available, is_enabled, own_copy, volumes_of_slot,
+};
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::log::LogLine;
@@ -33,29 +34,24 @@ pub(crate) fn service_warnings(
     let first = u64::from(!now.mode().is_job());
     for slot in first..first + now.replicas().min(CHECKED_SLOTS) {
         let (had, has) = (volumes_of_slot(&old, slot), volumes_of_slot(now, slot));
-        let dropped = had.iter().find(|old| has.iter().all(|it| it.name != old.name));
         for volume in &has {
             let name = &volume.name;
-            let was = had.iter().find(|it| it.name == *name);
+            let was_exclusive = had.iter().find(|it| it.name == *name).map(|it| it.is_exclusive);
             let copies =
                 store.copies_of(name).filter(|it| it.state() == VolumeState::Current && !it.remote);
-            let holders = names(store, copies.map(|copy| copy.node_id.as_str()));
-            warnings.extend(match dropped {
-                Some(MountedVolume { name: dropped, .. }) if was.is_none() && store.copies_of(name).next().is_none() => {
-                    Some(format!("volume {name} is new and starts empty; the data stays in {dropped}"))
-                }
-                _ if holders.is_empty() => None,
-_ if volume.is_exclusive && was.is_some_and(|it| !it.is_exclusive) && bound_slot(store, now).is_none() => Some(format!(
+            let holders = hostnames(store, copies);
+            let is_bound = own_copy(store, now.name(), name).is_some();
+            warnings.extend(match (was_exclusive, volume.is_exclusive) {
+                (Some(true), false) if is_bound => Some(format!(
+                    "its replicas do not share volume {name} across nodes: one stays with the \
+                     data, and those that are not on {holders} start with an empty copy"
+                )),
+                (Some(false), true) if !is_bound && !holders.is_empty() => Some(format!(
                     "volume {name} has a copy on each of {holders}, and the remaining task keeps \
                      that of its node: `shoal volume move --use-existing` switches to another"
-)),
-                _ if volume.is_exclusive => placement_warning(store, now, name, &holders).or_else(|| {
-left_behind(store, now, name).filter(|_| constraints(&old) != constraints(now))
-}),
-                _ => was.filter(|it| it.is_exclusive).map(|_| format!(
-                    "its replicas do not share volume {name} across nodes: those that are not on \
-                     {holders} start with an empty copy, and any of them may be rescheduled"
                 )),
+                (_, true) => placement_warning(store, now, name, &holders),
+                (_, false) => None,
             });
         }
     }
@@ -69,49 +65,38 @@ fn placement_warning(
     name: &str,
     holders: &str,
 ) -> Option<String> {
-    let nodes = Vec::from_iter(nodes_with(store, service, name, &mut |_| false));
-    match nodes[..] {
-        [] => Some(format!(
-            "its constraints exclude {holders}, where volume {name} is, so its task starts without \
-             that data. `shoal volume move` migrates a volume"
-        )),
-        [node] if store.node(&node).is_some_and(|node| !placement_fits(service, node)) => {
-            Some(format!(
-                "its constraints exclude {}, but its task stays there with volume {name}, and a \
-                 new one waits: change the constraints, or run `shoal volume move`",
-                hostname(store, &node)
-            ))
-        }
-        [node] => store.node(&node).filter(|node| !is_available(node)).map(|node| {
-            format!(
-                "volume {name} is on {}, which is unschedulable: a new task waits for that node",
-                node.hostname()
-            )
-        }),
-        _ => Some(format!(
-            "volume {name} exists on {}, and its task takes one of these copies: choose it with a \
-             constraint",
-            names(store, nodes.iter().map(Id::as_str))
-        )),
+    let copies = copies_for(store, service, name, &mut |_| false);
+    let [copy] = copies[..] else {
+        return match copies.len() {
+            0 if holders.is_empty() => None,
+            0 => Some(format!(
+                "its constraints exclude {holders}, where other services have volume {name}, so \
+                 its task gets a copy of its own"
+            )),
+            _ => Some(format!(
+                "volume {name} exists on {}, and its task takes one of these copies: choose it \
+                 with a constraint",
+                hostnames(store, copies.into_iter())
+            )),
+        };
+    };
+    if let Some(fault) = fault(store, copy) {
+        let [problem, remedy] = describe(store, copy, fault);
+        return Some(format!("a new task waits, since volume {name} {problem}: {remedy}"));
     }
-}
-
-/// For whoever expects that undoing a constraint brings the data back.
-fn left_behind(store: &Store, service: &Service, name: &str) -> Option<String> {
-    let own = store
-        .copies_of(name)
-        .find(|it| it.binding(service.name()).is_some() && it.start.is_some())?;
-    let old = store.copies_of(name).find(|it| it.state() == VolumeState::Outdated)?;
-    let [own, old] = [own, old].map(|copy| hostname(store, &copy.node_id));
-    Some(format!(
-        "its task stays with the copy of volume {name} on {own}: `shoal volume move \
-         --use-existing {name} {old}` returns to the data on {old}"
-    ))
-}
-
-fn names<'s>(store: &'s Store, node_ids: impl Iterator<Item = &'s str>) -> String {
-    let names: BTreeSet<_> = node_ids.map(|id| hostname(store, id).to_owned()).collect();
-    abridged(names.into_iter())
+    let node = store.node(&copy.node_id)?;
+    let host = node.hostname();
+    if !placement_fits(service, node) {
+        return Some(format!(
+            "its constraints exclude {host}, but its task stays there with volume {name}, and a \
+             new one waits: change the constraints, or run `shoal volume move`"
+        ));
+    }
+    (!is_available(node)).then(|| {
+        format!(
+            "volume {name} is on {host}, which is unschedulable: a new task waits for that node"
+        )
+    })
 }
 
 /// What the leader logs about the locations that a step's batch changes.

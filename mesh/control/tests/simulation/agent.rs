@@ -15,7 +15,9 @@ use shoal_control::Input;
 
 use crate::conduct;
 use crate::dice::Dice;
+use crate::disk::{Disk, Runtime};
 use crate::operator::Certificate;
+use crate::oracle;
 
 const MEMORY: u64 = 4 << 30;
 
@@ -24,10 +26,19 @@ const MEMORY: u64 = 4 << 30;
 pub struct Run {
     pub task: Task,
     pub state: TaskState,
+    /// What has prepared it.
+    pub runtime: Runtime,
     /// When it takes its next step.
     next: Timestamp,
     /// The last state that the leader has confirmed.
     confirmed: TaskState,
+}
+
+impl Run {
+    /// Whether its program runs.
+    pub fn writes(&self) -> bool {
+        matches!(self.state, TaskState::Starting | TaskState::Running)
+    }
 }
 
 /// One node's agent.
@@ -42,6 +53,7 @@ pub struct Agent {
     pub session: Option<String>,
     pub held: u64,
     pub runs: BTreeMap<String, Run>,
+    pub disk: Disk,
     pub nodes: BTreeMap<u32, RouteNode>,
     pub services: BTreeMap<u32, RouteService>,
     pub backends: BTreeMap<u32, RouteBackend>,
@@ -117,6 +129,7 @@ impl Agent {
             session: None,
             held: 0,
             runs: BTreeMap::new(),
+            disk: Disk::default(),
             nodes: BTreeMap::new(),
             services: BTreeMap::new(),
             backends: BTreeMap::new(),
@@ -151,6 +164,18 @@ impl Agent {
         for run in self.runs.values_mut().filter(|run| !run.state.is_terminal()) {
             run.state = TaskState::Failed;
         }
+    }
+
+    /// The managers have gone back to a backup, and are told everything again.
+    pub fn start_over(&mut self) {
+        self.held = 0;
+        self.runs.values_mut().for_each(|run| run.confirmed = TaskState::Assigned);
+    }
+
+    /// Whether a task has this volume mounted.
+    pub fn mounts(&self, volume: &str) -> bool {
+        let mut runs = self.runs.values().filter(|it| it.writes() || it.state == TaskState::Ready);
+        runs.any(|run| oracle::volumes(&run.task).iter().any(|it| it == volume))
     }
 
     /// One tick: what the node does, and what it tells the leader.
@@ -278,9 +303,8 @@ impl Agent {
                     assert!(self.secrets.remove(&secret.id), "only what it has is taken away");
                 }
                 Item::Secret(secret) => drop(self.secrets.insert(secret.id)),
-                Item::Config(_) | Item::Addresses(_) | Item::DenyList(_) | Item::Encryption(_) => {
-                    panic!("nobody made one")
-                }
+                Item::Addresses(_) | Item::DenyList(_) => {}
+                Item::Config(_) | Item::Encryption(_) => panic!("no task needs one"),
             }
         }
         assert!(message.results_in >= self.held, "the index only grows");
@@ -295,23 +319,42 @@ impl Agent {
         dice: &mut Dice,
     ) {
         let known = self.runs.remove(&task.id).or_else(|| kept.remove(&task.id));
+        let runtime = known.as_ref().map(|run| run.runtime).unwrap_or_default();
         let (state, confirmed) = known
             .map_or((TaskState::Assigned, TaskState::Assigned), |run| (run.state, run.confirmed));
         // After a crash the node may know an earlier state than the leader: the task ran and does
         // not any more.
         let state = if task.state() > state { TaskState::Failed } else { state };
         let next = now + dice.up_to(Duration::from_millis(600));
-        self.runs.insert(task.id.clone(), Run { task, state, next, confirmed });
+        self.runs.insert(task.id.clone(), Run { task, state, runtime, next, confirmed });
     }
 
     /// Tasks go on even while the agent is away.
     fn step_tasks(&mut self, now: Timestamp, dice: &mut Dice) {
+        // As in the agent, a task waits for the one that it replaces to leave their volumes.
+        let stopping = self.runs.values().filter(|it| it.writes() && !oracle::is_wanted(&it.task));
+        let stopping = stopping.filter(|run| !oracle::volumes(&run.task).is_empty());
+        let stopping: BTreeSet<_> = stopping.map(|run| run.task.name()).collect();
         for run in self.runs.values_mut() {
             if now < run.next || run.state.is_terminal() {
                 continue;
             }
             run.next = now + dice.up_to(Duration::from_millis(600));
-            run.state = conduct::next(&run.task, run.state, dice);
+            let next = conduct::next(&run.task, run.state, dice);
+            let goes_on = match (run.state, next) {
+                (TaskState::Preparing, TaskState::Ready) => {
+                    run.runtime = self.disk.runtime_for(&run.task);
+                    self.disk.prepare(&run.task, run.runtime)
+                }
+                (TaskState::Ready, TaskState::Starting) => {
+                    self.disk.may_start(&run.task, run.runtime)
+                        && !stopping.contains(&run.task.name())
+                }
+                _ => true,
+            };
+            if goes_on {
+                run.state = next;
+            }
         }
     }
 }

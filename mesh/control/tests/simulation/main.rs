@@ -10,9 +10,12 @@
 //! it, and `SHOAL_SEEDS=500` runs that many, from `SHOAL_FIRST_SEED` on.
 
 mod agent;
+mod calls;
 mod calm;
 mod conduct;
 mod dice;
+mod disk;
+mod faults;
 mod invariants;
 mod operator;
 mod oracle;
@@ -23,7 +26,7 @@ mod volumes;
 mod world;
 
 use seen::Seen;
-use world::World;
+use world::{Trial, World};
 
 const SEEDS: u64 = 200;
 /// Number of tests that share the seeds, so that they run side by side.
@@ -42,7 +45,7 @@ impl Drop for Seed {
 
 fn run(seed: u64) -> World {
     let _named = Seed(seed);
-    let mut world = World::new(seed);
+    let mut world = World::new(seed, Trial::Promises);
     for _ in 0..400 {
         world.tick();
         invariants::always(&mut world);
@@ -58,6 +61,27 @@ fn run(seed: u64) -> World {
     invariants::healed(&world);
     calm::check(&mut world);
     world
+}
+
+/// Judges only the data, under more kinds of faults.
+fn run_on_data(seed: u64, trial: Trial) -> Seen {
+    let _named = Seed(seed);
+    let (mut world, mut backup) = (World::new(seed, trial), None);
+    for _ in 0..600 {
+        world.tick();
+        faults::strike(&mut world, &mut backup);
+    }
+    world.seen
+}
+
+/// What happened in a share of the seeds.
+fn run_all_on_data(trial: Trial, one_in: usize) -> Seen {
+    let mut seen = Seen::default();
+    let only = std::env::var("SHOAL_SEED").ok().map(|it| it.parse().expect("seeds are numbers"));
+    for seed in only.map_or_else(seeds, |seed| seed..seed + 1).step_by(one_in) {
+        seen.add(&run_on_data(seed, trial));
+    }
+    seen
 }
 
 fn seeds() -> std::ops::Range<u64> {
@@ -113,6 +137,22 @@ fn the_cluster_keeps_its_promises_under_chaos_g() {
 #[test]
 fn the_cluster_keeps_its_promises_under_chaos_h() {
     run_part(7);
+}
+
+#[test]
+fn no_task_reads_older_data_than_was_acknowledged_unless_a_user_allows_it() {
+    let seen =
+        run_all_on_data(Trial::Data, if std::env::var("SHOAL_SEEDS").is_ok() { 1 } else { 5 });
+    let missing = calls::ALL.iter().map(|(name, _)| name).filter(|it| !seen.calls.contains(*it));
+    assert_eq!(Vec::from_iter(missing), [&""; 0], "each kind of call was granted");
+    assert!(seen.restored > 20 && seen.lost_disks > 20 && seen.changed_runtimes > 20, "{seen:?}");
+    assert!(seen.rebound > 100 && seen.moved > 10 && seen.abandoned > 10, "{seen:?}");
+}
+
+#[test]
+fn tasks_that_the_scheduler_misplaces_wait_and_read_no_older_data() {
+    let seen = run_all_on_data(Trial::Misplaced, 11);
+    assert!(seen.held_back > 1_000 && seen.rebound > 10, "{seen:?}");
 }
 
 #[test]

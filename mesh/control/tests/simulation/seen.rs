@@ -49,11 +49,20 @@ pub struct Seen {
     pub finished_jobs: u32,
     /// Updates in clusters where all works.
     pub calm: u32,
-    /// Tasks that were assigned while a volume of theirs had data.
+    /// Tasks that found the last value in a volume of theirs.
     pub rebound: u32,
     /// Volumes that were moved, and abandoned.
     pub moved: u32,
     pub abandoned: u32,
+    /// Backups that were restored.
+    pub restored: u32,
+    /// Hosts that booted without their disk, or with it again.
+    pub lost_disks: u32,
+    pub changed_runtimes: u32,
+    /// Ticks in which a task waited on its node for the right copy of a volume.
+    pub held_back: u32,
+    /// The kinds of calls that were granted.
+    pub calls: BTreeSet<&'static str>,
 }
 
 impl Seen {
@@ -87,6 +96,11 @@ impl Seen {
         self.rebound += other.rebound;
         self.moved += other.moved;
         self.abandoned += other.abandoned;
+        self.restored += other.restored;
+        self.lost_disks += other.lost_disks;
+        self.changed_runtimes += other.changed_runtimes;
+        self.held_back += other.held_back;
+        self.calls.extend(&other.calls);
     }
 
     /// Counts the events in a batch.

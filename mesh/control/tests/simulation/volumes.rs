@@ -1,5 +1,5 @@
 //! Volumes in the simulation: services that mount them, nodes that report them, and a user who
-//! moves and abandons them.
+//! moves, abandons, imports and deletes them.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,22 @@ use shoal_api::time::Timestamp;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::write::Write;
 use shoal_api::{
-    AbandonVolume, BeginVolumeMove, ExistingCopy, Mount, MountType, Reachability,
-    UpdateVolumeLocationRequest, VolumeLocation, VolumeReport,
+    AbandonVolume, BeginVolumeMove, ExistingCopy, Mount, MountType, Reachability, ResetVolume,
+    UpdateVolumeLocationRequest, VolumeLocation,
 };
-use shoal_control::{Input, Store};
+use shoal_control::{Input, Store, WriteAnswer};
 
 use crate::agent::Agent;
 use crate::dice::Dice;
-use crate::oracle;
+use crate::invariants::data::Memory;
+use crate::seen::Seen;
+
+/// The command line's part of the requests about volumes: it copies and deletes the files.
+#[derive(Debug, Default)]
+pub struct Client {
+    /// By the move's id: whether it copies the files.
+    moves: BTreeMap<String, bool>,
+}
 
 /// Gives some services volumes: two of their own, one of another service's, or one for each slot.
 pub fn mount(wish: &mut Write, dice: &mut Dice) {
@@ -29,7 +37,7 @@ pub fn mount(wish: &mut Write, dice: &mut Dice) {
         "a" => (&["data", "wal"], 1),
         "b" => (&["shard-{{.Task.Slot}}"], u64::MAX),
         "c" => (&["wal"], 1),
-        "d" => (&["files"], 1),
+        "d" => (&["files"], dice.of(&[1, 1, 3])),
         _ => return,
     };
     spec.replicas = spec.replicas.min(most);
@@ -67,12 +75,8 @@ pub fn upgrade(inputs: &mut Vec<Input>, store: &Store, agents: &[Agent], now: Ti
             }
             Input::Heartbeat { session_id, caller, .. } => {
                 let (session_id, caller) = (session_id.clone(), caller.clone());
-                let runs =
-                    agents.iter().filter(|it| it.node == caller).flat_map(|it| it.runs.values());
-                let kept =
-                    store.volumes_on(&caller).filter(|it| it.reported).map(|it| it.name.clone());
-                let local = runs.flat_map(|run| oracle::volumes(&run.task)).chain(kept).collect();
-                let report = VolumeReport { local, ..VolumeReport::default() };
+                let agent = agents.iter().find(|it| it.node == caller);
+                let report = agent.map(|it| it.disk.report()).unwrap_or_default();
                 reports.push(Input::Volumes { caller: caller.clone(), report });
                 reports.push(Input::Reachability {
                     session_id,
@@ -98,22 +102,108 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
     let (copies, nodes): (Vec<_>, Vec<_>) =
         (store.volume_locations().collect(), store.nodes().collect());
     let copy = copies.get(dice.below(copies.len() * 2 + 1))?;
-    if dice.below(4) == 0 {
-        let others =
-            store.volumes_on(&copy.node_id).filter(|it| it.is_active() && dice.below(2) == 0);
-        let others = others.map(|it| it.name.clone()).collect();
-        return Some(request(copy, Action::Abandon(AbandonVolume { others })));
+    let action = match dice.below(12) {
+        0..=2 => {
+            let others =
+                store.volumes_on(&copy.node_id).filter(|it| it.is_active() && dice.below(2) == 0);
+            Action::Abandon(AbandonVolume { others: others.map(|it| it.name.clone()).collect() })
+        }
+        3 => dice.of(&[Action::Imported(true), Action::Removed(true)]),
+        4 => Action::Reset(ResetVolume::default()),
+        kind => {
+            let existing = if kind < 7 { ExistingCopy::Use } else { ExistingCopy::Replace };
+            let (target_node_id, existing) = (dice.of(&nodes).id.clone(), existing.into());
+            Action::BeginMove(BeginVolumeMove { target_node_id, existing, ..<_>::default() })
+        }
+    };
+    Some(request(copy, action))
+}
+
+impl Client {
+    /// Does what comes before a request. Returns whether that worked, so that it is sent.
+    pub fn prepare(
+        &self,
+        request: &UpdateVolumeLocationRequest,
+        (store, now): (&Store, Timestamp),
+        agents: &mut [Agent],
+        memory: &mut Memory,
+    ) -> bool {
+        let (name, node) = (&request.name, &request.node_id);
+        let idle = |agents: &[Agent], name: &str, node: &str| {
+            agents.iter().position(|it| it.node == node && it.away_until <= now && !it.mounts(name))
+        };
+        match request.action.as_ref().expect("it has an action") {
+            Action::CommitMove(id) => match self.moves.get(id) {
+                Some(true) => store.moving_volumes().all(|source| {
+                    let Some(moving) = source.moving.as_ref().filter(|it| it.id == *id) else {
+                        return true;
+                    };
+                    let ends = [&source.node_id, &moving.target_node_id];
+                    let [Some(from), Some(to)] = ends.map(|it| idle(agents, &source.name, it))
+                    else {
+                        return false;
+                    };
+                    let from = &agents[from].disk;
+                    let files = from.volumes.get(&from.place(&source.name));
+                    let files = files.filter(|it| it.stamp.as_ref().is_none_or(|it| !it.outdated));
+                    let Some(counters) = files.map(|it| it.counters.clone()) else { return false };
+                    memory.give_up(store, &source.name, &moving.target_node_id);
+                    let place = agents[to].disk.place(&source.name);
+                    agents[to].disk.volumes.entry(place).or_default().counters = counters;
+                    true
+                }),
+                known => known.is_some(),
+            },
+            action @ (Action::Imported(_) | Action::Removed(_) | Action::Reset(_)) => {
+                let Some(at) = idle(agents, name, node) else { return false };
+                let (place, disk) = (agents[at].disk.place(name), &mut agents[at].disk);
+                match action {
+                    Action::Imported(_) => disk.volumes.entry(place).or_default().counters.clear(),
+                    _ => drop(disk.volumes.remove(&place)),
+                }
+                memory.give_up(store, name, node);
+                true
+            }
+            Action::BeginMove(_)
+            | Action::RenewMove(_)
+            | Action::CancelMove(_)
+            | Action::Abandon(_) => true,
+        }
     }
-    let (target_node_id, existing) = (dice.of(&nodes).id.clone(), ExistingCopy::Replace.into());
-    Some(request(
-        copy,
-        Action::BeginMove(BeginVolumeMove {
-            target_node_id,
-            existing,
-            dry_run: false,
-            force: false,
-        }),
-    ))
+
+    /// The managers have stored a request.
+    ///
+    /// * `before`, `after` - the store around its batch.
+    pub fn granted(
+        &mut self,
+        (request, answer): (&UpdateVolumeLocationRequest, &WriteAnswer),
+        [before, after]: [&Store; 2],
+        memory: &mut Memory,
+        seen: &mut Seen,
+    ) {
+        let WriteAnswer::VolumeLocations(ids) = answer else { panic!("{answer:?}") };
+        let find = |id: &String| after.volume_location(id).or_else(|| before.volume_location(id));
+        for copy in ids.iter().filter_map(find) {
+            match request.action.as_ref().expect("it has an action") {
+                Action::BeginMove(wish) => {
+                    let id = copy.moving.as_ref().map(|it| it.id.clone()).unwrap_or_default();
+                    self.moves.insert(id, wish.existing() != ExistingCopy::Use);
+                }
+                Action::CommitMove(id) if self.moves[id] => {
+                    seen.moved += 1;
+                    memory.moved(&copy.name, [&request.node_id, &copy.node_id]);
+                }
+                Action::CommitMove(_) => memory.give_up(before, &copy.name, &request.node_id),
+                Action::Abandon(_) => {
+                    seen.abandoned += 1;
+                    memory.give_up(before, &copy.name, &request.node_id);
+                }
+                // These count when the files change.
+                Action::Imported(_) | Action::Removed(_) | Action::Reset(_) => {}
+                Action::RenewMove(_) | Action::CancelMove(_) => {}
+            }
+        }
+    }
 }
 
 /// Cancels a move, if one is going on.
@@ -125,14 +215,4 @@ pub fn cancel(store: &Store) -> Option<Write> {
 fn request(copy: &VolumeLocation, action: Action) -> Write {
     let (name, node_id) = (copy.name.clone(), copy.node_id.clone());
     Write::UpdateVolumeLocation(UpdateVolumeLocationRequest { name, node_id, action: Some(action) })
-}
-
-/// The requests about volumes among the inputs, by ticket.
-pub fn requests(inputs: &[Input]) -> BTreeMap<u64, UpdateVolumeLocationRequest> {
-    let request = |input: &Input| {
-        let Input::Write { id, write } = input else { return None };
-        let Some(Write::UpdateVolumeLocation(request)) = &write.write else { return None };
-        Some((*id, request.clone()))
-    };
-    inputs.iter().filter_map(request).collect()
 }

@@ -9,9 +9,10 @@ use shoal_api::{
     Batch, CreateNetworkRequest, JoinRequest, JoinTokens, NetworkSpec, Node, NodeAvailability,
     NodeState, RootCa, SigningCa, UpdateNodeRequest, Write, token, write,
 };
-use shoal_control::{Control, Founding, Input, Refusal, Step, Store};
+use shoal_control::{Control, Founding, Input, Refusal, Step, Store, stamp_orders};
 
 use crate::agent::{Agent, Copied};
+use crate::calls::{self, Effect};
 use crate::calm::{self, Floors};
 use crate::dice::Dice;
 use crate::invariants::{self, Commit, Memory};
@@ -25,6 +26,17 @@ const NODES: u32 = 5;
 /// More nodes find nothing more.
 const NODES_MAX: usize = 7;
 
+/// What a cluster is judged by.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Trial {
+    /// All invariants.
+    Promises,
+    /// Only its data.
+    Data,
+    /// Only its data, while the scheduler places tasks as if they had no volumes.
+    Misplaced,
+}
+
 /// A simulated cluster.
 pub struct World {
     pub store: Store,
@@ -34,8 +46,10 @@ pub struct World {
     pub batches: Vec<Batch>,
     pub seen: Seen,
     pub memory: Memory,
-    dice: Dice,
-    ids: IdSource,
+    pub dice: Dice,
+    pub ids: IdSource,
+    trial: Trial,
+    client: volumes::Client,
     /// The store of another manager that applies the same log. It is compared when the leader
     /// changes.
     follower: Store,
@@ -51,7 +65,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64) -> Self {
+    pub fn new(seed: u64, trial: Trial) -> Self {
         let now = Timestamp(1_000_000_000_000);
         let store = Store::default();
         let control = Control::new(&store, IdSource::seeded(seed), now, &BTreeMap::new());
@@ -65,12 +79,14 @@ impl World {
             memory: Memory::default(),
             dice: Dice::new(seed),
             ids: IdSource::seeded(!seed),
+            trial,
+            client: volumes::Client::default(),
             follower: store,
             quiet: 0,
             idle: 0,
             floors: Floors::new(),
             newest: NODES,
-            has_volumes: seed % 4 >= 2,
+            has_volumes: seed % 4 >= 2 || trial != Trial::Promises,
         };
         // The subnet is so small that ended tasks must give their addresses back.
         let founding = Founding {
@@ -149,6 +165,12 @@ impl World {
             }
             inputs.extend(agent.tick(self.now, &mut self.dice, &mut self.ids));
         }
+        invariants::data::write(
+            &self.store,
+            &mut self.agents,
+            &mut self.memory.data,
+            &mut self.seen,
+        );
         inputs.extend(self.membership());
         if self.dice.one_in(9)
             && let Some(wish) = self.user_wish()
@@ -226,6 +248,21 @@ impl World {
         self.step(vec![input], true);
     }
 
+    /// The calls among the inputs, by ticket. Those whose client fails first are taken out.
+    fn calls(&mut self, inputs: &mut Vec<Input>) -> BTreeMap<u64, write::Write> {
+        let mut calls = BTreeMap::new();
+        inputs.retain(|input| {
+            let Input::Write { id, write: Write { write: Some(call) } } = input else {
+                return true;
+            };
+            calls.insert(*id, call.clone());
+            let write::Write::UpdateVolumeLocation(request) = call else { return true };
+            let cluster = (&self.store, self.now);
+            self.client.prepare(request, cluster, &mut self.agents, &mut self.memory.data)
+        });
+        calls
+    }
+
     fn step(&mut self, mut inputs: Vec<Input>, commits: bool) {
         let edits = inputs.iter().filter_map(|input| match input {
             Input::Write {
@@ -237,13 +274,16 @@ impl World {
         if self.has_volumes {
             volumes::upgrade(&mut inputs, &self.store, &self.agents, self.now);
         }
-        let requests = volumes::requests(&inputs);
-        let step = self.control.step(&self.store, inputs, self.now);
-        for (ticket, answer) in step.on_commit.iter().filter(|_| commits) {
-            if let Some(request) = requests.get(ticket) {
-                self.memory.volumes.granted(request, answer);
-            }
+        let (calls, before) = (self.calls(&mut inputs), self.store.clone());
+        let listed = inputs.iter().filter_map(|input| match input {
+            Input::Volumes { caller, .. } => Some(caller.clone()),
+            _ => None,
+        });
+        let listed: Vec<_> = listed.collect();
+        if self.trial == Trial::Misplaced {
+            self.control.ignore_volumes();
         }
+        let step = self.control.step(&self.store, inputs, self.now);
         if let Some(batch) = &step.batch {
             (self.quiet, self.idle) = (0, 0);
             self.seen.count(&self.store, batch);
@@ -255,6 +295,18 @@ impl World {
             }
         }
         let stored = commits || step.batch.is_none();
+        for (ticket, answer) in step.on_commit.iter().filter(|_| stored) {
+            let Some(call) = calls.get(ticket) else { continue };
+            let (kind, effect) = calls::classify(call);
+            self.seen.calls.insert(kind);
+            if let (Effect::Decides, write::Write::UpdateVolumeLocation(request)) = (effect, call) {
+                let (stores, data) = ([&before, &self.store], &mut self.memory.data);
+                self.client.granted((request, answer), stores, data, &mut self.seen);
+            }
+        }
+        for agent in self.agents.iter_mut().filter(|agent| listed.contains(&agent.node)) {
+            agent.disk.obey(stamp_orders(&self.store, &agent.node));
+        }
         self.answer(&step, stored);
         self.follow_members();
         for policy in self.control.certificate_policies(&self.store) {
@@ -362,8 +414,10 @@ impl World {
         self.store.apply(index, &batch).expect("a leader's own batch holds");
         self.follower.apply(index, &batch).expect("it holds on every manager");
         let commit = Commit::of(&before, &self.store, &batch, self.now);
-        invariants::committed(&commit, &self.agents, &mut self.memory);
-        invariants::volumes::check(&commit, &mut self.memory.volumes, &mut self.seen);
+        if self.trial == Trial::Promises {
+            invariants::committed(&commit, &self.agents, &mut self.memory);
+        }
+        invariants::data::committed(&commit, &mut self.memory.data);
         calm::keeps(&self.store, &self.floors);
         self.batches.push(batch);
         self.control.committed(index);
@@ -380,6 +434,11 @@ impl World {
         if let Some(batch) = step.batch.filter(|_| self.dice.one_in(2)) {
             self.commit(batch);
         }
+        self.elect();
+    }
+
+    /// The new leader begins.
+    fn elect(&mut self) {
         assert_eq!(self.store, self.follower, "managers agree");
         self.store = Store::restore(self.store.snapshot());
         assert_eq!(self.store, self.follower, "a snapshot loses nothing");
@@ -397,9 +456,25 @@ impl World {
         }
     }
 
+    /// All managers are lost, and one starts from a backup.
+    pub fn restore(&mut self, backup: &Store) {
+        self.seen.restored += 1;
+        (self.store, self.follower) = (backup.clone(), backup.clone());
+        self.client = volumes::Client::default();
+        self.memory.data.restored(backup);
+        self.agents.iter_mut().for_each(Agent::start_over);
+        self.elect();
+        self.recover();
+    }
+
     /// All managers but one are lost for good, and that one starts with `--force-new-cluster`.
     fn force_new(&mut self) {
         self.change_leader();
+        self.recover();
+    }
+
+    /// Any of the managers starts with `--force-new-cluster`.
+    fn recover(&mut self) {
         let managers: Vec<_> = self.store.nodes().filter(|node| node.is_manager()).collect();
         let node = Node::clone(managers[self.dice.below(managers.len())]);
         let last = self.store.cluster().and_then(|cluster| cluster.last).unwrap_or_default();
@@ -444,7 +519,7 @@ fn root() -> RootCa {
     RootCa { signing: Some(signing), tokens: Some(tokens), digest, ..RootCa::default() }
 }
 
-fn request(number: u32) -> JoinRequest {
+pub fn request(number: u32) -> JoinRequest {
     JoinRequest {
         node_id: format!("n{number}"),
         addr: format!("10.88.0.{number}:2377"),

@@ -3,6 +3,7 @@
 //! It needs no agent, so it also serves while the node is locked or in no cluster.
 
 mod pieces;
+mod stamps;
 mod transfer;
 
 use std::path::{Path, PathBuf};
@@ -38,24 +39,34 @@ impl Runtimes {
         docker_socket: PathBuf,
         api_socket: Option<PathBuf>,
     ) -> Self {
-        let api_sockets = api_socket.into_iter().chain([docker_socket.clone()]).collect();
-        let state_dir = state_dir.canonicalize().unwrap_or_else(|_| state_dir.to_owned());
-        let store = Store::new(&state_dir);
-        let emptied = store.clone();
+        let runtimes = Self::open(state_dir, runtime, docker_socket, api_socket);
+        let emptied = runtimes.store.clone();
         spawn_blocking(move || {
             if let Err(error) = emptied.empty_trash() {
                 tracing::warn!(%error, "failed to delete the files of removed volumes");
             }
         });
-        let engine = (runtime == Runtime::Docker).then(|| EngineHost::new(docker_socket));
-        if let Some(engine) = engine.clone() {
+        if let Some(engine) = runtimes.engine.clone() {
             tokio::spawn(async move {
                 if let Err(error) = engine.discard_leftovers().await {
                     tracing::warn!(%error, "failed to delete the files of interrupted imports");
                 }
             });
         }
-        Self { state_dir, store, engine, api_sockets }
+        runtimes
+    }
+
+    /// Another handle of the same runtimes.
+    pub(crate) fn open(
+        state_dir: &Path,
+        runtime: Runtime,
+        docker_socket: PathBuf,
+        api_socket: Option<PathBuf>,
+    ) -> Self {
+        let api_sockets = api_socket.into_iter().chain([docker_socket.clone()]).collect();
+        let state_dir = state_dir.canonicalize().unwrap_or_else(|_| state_dir.to_owned());
+        let engine = (runtime == Runtime::Docker).then(|| EngineHost::new(docker_socket));
+        Self { store: Store::new(&state_dir), state_dir, engine, api_sockets }
     }
 
     /// The volumes of both runtimes.
@@ -85,12 +96,13 @@ impl Runtimes {
     /// # Errors
     /// There is none, it is in use, or its driver refuses.
     pub async fn remove_volume(&self, name: &str, even_if_idle: bool) -> Result<(), VolumeError> {
-        match (self.store.remove(name, even_if_idle).await, &self.engine) {
+        let removed = match (self.store.remove(name, even_if_idle).await, &self.engine) {
             (Err(VolumeError::NotFound(_)), Some(engine)) => {
                 engine.remove_volume(name, even_if_idle).await
             }
             (removed, _) => removed,
-        }
+        };
+        removed.inspect(|()| stamps::announce_change())
     }
 
     /// What the runtime of each spec would reject or leave out.

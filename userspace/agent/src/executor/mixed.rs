@@ -8,12 +8,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use shoal_api::{LogOptions, Task};
+use shoal_api::{ExpectedCopy, LogOptions, Task};
 use shoal_shim::protocol::CONFIG;
 
 use super::docker::Docker;
+use super::native::volumes::Store;
 use super::native::{Native, spec::is_directory};
 use super::{Controller, Executor, Logs};
+use crate::host::layout::TASKS;
 
 /// Between checks whether a task whose output is followed has begun.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,6 +37,7 @@ pub(crate) struct Mixed {
     pub(crate) docker: Docker,
     /// Directory that holds one directory per task.
     pub(crate) tasks_dir: PathBuf,
+    pub(crate) state_dir: PathBuf,
     pub(crate) runtime: Runtime,
 }
 
@@ -58,9 +61,8 @@ impl Executor for Mixed {
         if task.is_forwarder() {
             return self.native.controller(task);
         }
-        let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
-        let image = container.map_or("", |container| &container.image);
-        self.executor_of(&task.id, runtime_for(image, self.runtime)).controller(task)
+        self.executor_of(&task.id, runtime_of_task(task, &self.state_dir, self.runtime))
+            .controller(task)
     }
 
     fn logs(&self, task_id: &str, options: &LogOptions) -> Logs {
@@ -79,6 +81,22 @@ impl Executor for Mixed {
             }
         };
         Box::pin(futures::stream::once(chosen).flatten())
+    }
+}
+
+/// What runs a task. One that has not begun follows its data to the native runtime, which every node
+/// has. A Docker Engine is used only if it is the node's runtime.
+pub(super) fn runtime_of_task(task: &Task, state_dir: &Path, runtime: Runtime) -> Runtime {
+    let is_native = |expected: &ExpectedCopy| {
+        let volume = Store::new(state_dir).describe(&expected.name);
+        volume.is_some_and(|it| it.stamp.is_some() && it.stamp == expected.stamp)
+    };
+    let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
+    let image = container.map_or("", |container| &container.image);
+    match runtime_of(&state_dir.join(TASKS).join(&task.id)) {
+        Some(begun) => begun,
+        None if task.expected_copies.iter().any(is_native) => Runtime::Native,
+        None => runtime_for(image, runtime),
     }
 }
 

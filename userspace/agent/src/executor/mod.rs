@@ -15,6 +15,7 @@ pub(crate) mod mixed;
 pub mod native;
 pub mod past;
 pub mod simulated;
+mod stamp_file;
 pub mod stranded;
 
 use std::fmt;

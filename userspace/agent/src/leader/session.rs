@@ -33,6 +33,7 @@ pub(crate) use self::heartbeat::RestartNotice;
 pub use self::placeholder::hold_session;
 use crate::backoff::Backoff;
 use crate::data_path::DataPath;
+use crate::executor::host::Runtimes;
 use crate::host::host_shutdown::HostShutdown;
 use crate::host::obstacle::Obstacles;
 use crate::kernel::Kernel;
@@ -73,6 +74,7 @@ pub(crate) struct Session {
     pub(crate) sampler: Sampler,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) volumes: watch::Receiver<Option<shoal_api::VolumeReport>>,
+    pub(crate) runtimes: Runtimes,
     pub(crate) data_path: DataPath,
     pub(crate) peers: Peers,
     pub(crate) restart_notice: watch::Sender<RestartNotice>,
@@ -210,6 +212,7 @@ impl Session {
             obstacles: self.obstacles.seen.clone(),
             engine_warning: self.obstacles.warning.clone(),
             volumes: self.volumes.clone(),
+            runtimes: self.runtimes.clone(),
             paths: self.data_path.found.clone(),
             peers: self.peers.clone(),
             restart_notice: self.restart_notice.clone(),

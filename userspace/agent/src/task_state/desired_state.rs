@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_api::{Attachment, Task, TaskState};
+use shoal_api::{Attachment, ExpectedCopy, Task, TaskState};
 use tokio::sync::watch;
 
 /// How far the managers want a task to go. It only grows.
@@ -37,6 +37,8 @@ pub(crate) struct DesiredTask {
     pub(crate) grace: Duration,
     /// The networks of an attached container. Those of other tasks never change.
     pub(crate) attachments: Option<Vec<Attachment>>,
+    /// The copies of its bound volumes.
+    pub(crate) expected_copies: Vec<ExpectedCopy>,
 }
 
 impl DesiredTask {
@@ -44,19 +46,24 @@ impl DesiredTask {
     pub(crate) fn of(task: &Task) -> Self {
         let grace = task.spec.as_ref().map(|spec| spec.stop_grace_period());
         let attachments = task.attached_container().map(|_| task.attachments.clone());
-        Self { state: DesiredState::of(task), grace: grace.unwrap_or_default(), attachments }
+        let (grace, expected_copies) = (grace.unwrap_or_default(), task.expected_copies.clone());
+        Self { state: DesiredState::of(task), grace, attachments, expected_copies }
     }
 
-    /// Takes in a newer one. Returns whether it goes further or faster, or names other networks.
+    /// Takes in a newer one. Returns whether it goes further or faster, or names other networks
+    /// or copies.
     pub(crate) fn follow(&mut self, newer: Self) -> bool {
         let is_news = newer.state > self.state
             || newer.state == self.state && newer.attachments != self.attachments
             || (newer.state, self.state) == (DesiredState::Stop, DesiredState::Stop)
                 && newer.grace < self.grace;
+        let has_other_copies = newer.expected_copies != self.expected_copies;
         if is_news {
             *self = newer;
+        } else {
+            self.expected_copies = newer.expected_copies;
         }
-        is_news
+        is_news || has_other_copies
     }
 }
 

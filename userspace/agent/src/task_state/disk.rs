@@ -204,6 +204,16 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::rename(&temporary, path)
 }
 
+/// Replaces a file as a whole, so that it and its directory survive a power failure.
+pub(crate) fn replace_durably(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = path.with_added_extension("new");
+    let mut file = fs::File::create(&temporary)?;
+    io::Write::write_all(&mut file, content)?;
+    file.sync_all()?;
+    fs::rename(temporary, path)?;
+    path.ancestors().skip(1).take(2).try_for_each(|dir| fs::File::open(dir)?.sync_all())
+}
+
 /// Longest id that becomes a directory's and a cgroup's name.
 const ID_LENGTH: usize = 64;
 

@@ -135,8 +135,7 @@ mod tests {
     #[tokio::test]
     async fn a_task_begins_when_the_one_that_it_replaces_has_left_its_volume() {
         let volumes = Volumes::default();
-        let runs =
-            DesiredTask { state: DesiredState::Run, grace: Duration::ZERO, attachments: None };
+        let runs = DesiredTask { state: DesiredState::Run, ..DesiredTask::of(&Task::default()) };
         let (desired, of_old) = watch::channel(runs.clone());
         let (_desired, of_new) = watch::channel(runs);
         let old = volumes.keep(&task("old", "db", "data"), &of_old);

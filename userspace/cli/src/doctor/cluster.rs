@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use shoal_api::{Cluster, DropSample, Node, NodeState, Obstacle, VolumeLocation, VolumeState};
+use shoal_api::{Cluster, DropSample, Node, NodeState, Obstacle, VolumeLocation};
 use shoal_datapath::Reason;
 use shoal_docker_model::document::{Managers, Reachability, Roots};
 
@@ -38,7 +38,7 @@ pub(super) async fn examine(client: &Client, state: &Snapshot) -> anyhow::Result
     findings
         .extend(address::troubles(client).await?.into_iter().map(|it| Area::Address.error("", it)));
     let copies = if_supported(volume::locations::list(client, &[]).await)?;
-    findings.extend(copies.iter().filter_map(|it| volume(state, it)));
+    findings.extend(copies.iter().filter_map(|it| volume(state, it, &copies)));
     findings.extend(state.overview.drops.iter().filter_map(drops));
     Ok(findings)
 }
@@ -94,32 +94,39 @@ fn of_node(state: &Snapshot, (node, is_fault, message): (Node, bool, String)) ->
     }
 }
 
-fn volume(state: &Snapshot, copy: &VolumeLocation) -> Option<Finding> {
+fn volume(state: &Snapshot, copy: &VolumeLocation, all: &[VolumeLocation]) -> Option<Finding> {
     let is_used = |name: &&String| state.services.iter().any(|it| it.name() == *name);
     let service =
         copy.bindings.iter().map(|it| &it.service).find(is_used).filter(|_| !copy.remote)?;
     let (name, node) = (&copy.name, state.node(&copy.node_id));
-    let host = node.map_or(&*copy.node_id, Node::hostname);
-    let problem = match node.map(Node::state) {
-        None => format!("its node {host} was removed"),
-        Some(NodeState::Down) => format!("its node {host} is down"),
-        _ if copy.state() == VolumeState::Missing => format!("it was deleted from node {host}"),
-        _ if copy.moving.is_some() => {
+    let hostname = |id: &str| state.node(id).map_or(id, Node::hostname).to_owned();
+    let host = hostname(&copy.node_id);
+    let [problem, mut remedy] = match copy.fault(node.is_some(), all.iter()) {
+        Some(fault) => fault.describe(copy, hostname),
+        None if node?.state() == NodeState::Down => [
+            format!("is on node {host}, which is down"),
+            format!(
+                "recover the node, or start without the data with `shoal volume abandon {name}`"
+            ),
+        ],
+        None if copy.moving.is_some() => {
             return Some(Area::Volume.warning(name, format!("it is being moved from {host}")));
         }
-        _ => return None,
+        None => return None,
     };
-    let fix = match node.and_then(|it| rejoined(state, it)) {
-        Some(Node { id, .. }) => format!(
-            "The host has joined again. If it still has the data: `shoal volume move --use-existing {name} {id}`."
-        ),
-        None => format!("Restore it, or continue without the data: `shoal volume abandon {name}`."),
+    // Only a node that has had this very copy can know its stamp.
+    let has_it = |it: &&VolumeLocation| {
+        it.name == *name && it.id != copy.id && it.found.is_some() && it.found == copy.stamp
     };
-    Some(
-        Area::Volume
-            .error(name, format!("{problem}, and service {service} needs its data"))
-            .fix(fix),
-    )
+    if let Some(VolumeLocation { node_id, .. }) = all.iter().find(has_it) {
+        remedy = format!(
+            "node {} has the same copy, so continue there with `shoal volume move --use-existing \
+             {name} {node_id}`",
+            hostname(node_id)
+        );
+    }
+    let message = format!("it {problem}, and service {service} needs its data");
+    Some(Area::Volume.error(name, message).fix(format!("To resolve this, {remedy}.")))
 }
 
 /// The ready node that has the hostname of one that is down.

@@ -43,7 +43,7 @@ pub(super) async fn after_update(client: &Client, mut node: Node) -> Result<Vec<
     Ok(tasks.iter().filter_map(warning).collect())
 }
 
-/// What services lose with a node. Call it before the removal, which deletes that record.
+/// What services wait for after the forced removal of a node.
 pub(super) async fn of_removal(client: &Client, node: &Node) -> Result<Vec<String>> {
     let mut copies = locations::list(client, &[]).await?;
     copies.retain(|copy| copy.node_id == node.id && !copy.remote);
@@ -58,9 +58,9 @@ pub(super) async fn of_removal(client: &Client, node: &Node) -> Result<Vec<Strin
     Ok(users
         .map(|(service, volume)| {
             format!(
-                "service {service} no longer waits for volume {volume} on {node}, and starts \
-                 empty unless another node has a copy. `shoal volume export {volume}` on that \
-                 host saves the data"
+                "service {service} waits for volume {volume}, which was on {node}: import a backup \
+                 and run `shoal volume move --use-existing {volume} NODE`, or start without the \
+                 data with `shoal volume abandon {volume}`"
             )
         })
         .collect())

@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use shoal_api::{
-    CreateConfigRequest, CreateNetworkRequest, CreateSecretRequest, CreateServiceRequest, FileKind,
-    FileSpec, Platform, RemoveConfigRequest, RemoveSecretRequest, RemoveServiceRequest, Service,
-    ServiceSpec, UpdateConfigRequest, UpdateSecretRequest,
+    CheckServiceRequest, CreateConfigRequest, CreateNetworkRequest, CreateSecretRequest,
+    CreateServiceRequest, FileKind, FileSpec, MountType, Platform, RemoveConfigRequest,
+    RemoveSecretRequest, RemoveServiceRequest, Service, ServiceSpec, UpdateConfigRequest,
+    UpdateSecretRequest,
 };
 use shoal_stack::{IMAGE_LABEL, Stack};
 
@@ -92,6 +93,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     for step in &plan.services {
         let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
         service::feature_gate::check(client, &step.spec, stored).await?;
+        check_volumes(client, &step.spec).await?;
         crate::address::warn_of_unknown(client, step.spec.ports()).await;
     }
     let checked = plan.services.iter().filter(|step| args.dry_run || step.is_due());
@@ -116,6 +118,20 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     let names = plan.names.clone();
     act(client, plan, args.wait).await?;
     sweep(client, &args, &names).await
+}
+
+/// Fails as the managers would, before anything of the stack is changed.
+async fn check_volumes(client: &Client, spec: &ServiceSpec) -> Result<()> {
+    let container = spec.task.iter().flat_map(|task| &task.container);
+    if container.flat_map(|it| &it.mounts).all(|it| it.r#type() != MountType::Volume) {
+        return Ok(());
+    }
+    let request = CheckServiceRequest { spec: Some(spec.clone()) };
+    match client.control().await?.check_service(request).await {
+        // The daemon has not been restarted since the upgrade.
+        Err(status) if status.code() == tonic::Code::Unimplemented => Ok(()),
+        checked => Ok(checked.map(drop)?),
+    }
 }
 
 /// On stderr, since scripts read the table.

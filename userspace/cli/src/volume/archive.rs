@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use shoal_api::volume_use::VIEW_TIMEOUT;
-use shoal_api::{VolumePiece, VolumeState};
+use shoal_api::{ExportVolumeRequest, VolumePiece, VolumeState};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -33,6 +33,9 @@ pub struct ExportArgs {
     /// Export a mounted volume. The archive may be inconsistent.
     #[arg(short, long)]
     force: bool,
+    /// Export a copy that was moved or abandoned, and lacks what was written since.
+    #[arg(long)]
+    outdated: bool,
     /// Do not show progress.
     #[arg(short, long)]
     quiet: bool,
@@ -72,7 +75,9 @@ pub async fn export(client: &Client, args: ExportArgs) -> Result<()> {
     }
     let inventory = Scope { node: args.node.into_iter().collect() }.list(client, false).await?;
     let node = holder(&inventory, name)?.with_context(|| format!("get {name}: no such volume"))?;
-    let pieces = download(node, reference(name, inventory.services()), args.force).await?;
+    let volume = Some(reference(name, inventory.services()));
+    let request = ExportVolumeRequest { volume, force: args.force, outdated: args.outdated };
+    let pieces = download(node, request).await?;
     let pieces = if args.quiet { pieces } else { with_progress(pieces) };
     let Some(path) = output else { return write(pieces, io::stdout()).await };
     let mut partial = Partial::new(&path)?;

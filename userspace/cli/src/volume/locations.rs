@@ -1,11 +1,12 @@
 //! The managers' record of which copy of a volume is in use, and `shoal volume abandon`.
 
 use anyhow::{Result, bail};
+use shoal_api::constraint::abridged;
 use shoal_api::features::Feature;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
-    AbandonVolume, ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, VolumeLocation,
-    VolumeState,
+    AbandonVolume, ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, Volume,
+    VolumeLocation, VolumeState,
 };
 use shoal_docker_model::resolve::resolve;
 
@@ -27,14 +28,15 @@ pub struct AbandonArgs {
 pub async fn abandon(client: &Client, args: &AbandonArgs) -> Result<()> {
     let nodes = client.nodes().await?;
     let (first, others) = (&args.volumes[0], args.volumes[1..].to_vec());
-    let node = source(client, &nodes, first, ("--node", args.node.as_deref())).await?;
+    let id = source(client, &nodes, first, ("--node", args.node.as_deref())).await?;
+    let node = resolve(&id, &nodes).map_or("a removed node", Node::hostname);
     let before = list(client, &Vec::from_iter(args.volumes.iter().map(String::as_str))).await?;
-    for copy in update(client, first, &node.id, Action::Abandon(AbandonVolume { others })).await? {
-        let name = &copy.name;
-        say(&format!("Abandoned {name} on {}; its data stays there\n", node.hostname()));
+    update(client, first, &id, Action::Abandon(AbandonVolume { others })).await?;
+    for name in &args.volumes {
+        say(&format!("Abandoned {name} on {node}; its data stays there\n"));
         let mut others = before.clone();
         others.retain(|it| {
-            it.name == *name && it.id != copy.id && it.state() == VolumeState::Current
+            it.name == *name && it.node_id != id && it.state() == VolumeState::Current
         });
         warn::print([match hostnames(&nodes, &others) {
             others if others.is_empty() => {
@@ -89,15 +91,15 @@ fn in_use(mut copies: Vec<VolumeLocation>) -> Vec<VolumeLocation> {
     copies
 }
 
-/// The node whose copy a command is about.
+/// The ID of the node whose copy a command is about. The node may have been removed.
 ///
 /// * `chosen` - the value of `flag`.
-pub async fn source<'n>(
+pub async fn source(
     client: &Client,
-    nodes: &'n [Node],
+    nodes: &[Node],
     name: &str,
     (flag, chosen): (&str, Option<&str>),
-) -> Result<&'n Node> {
+) -> Result<String> {
     let mut copies = list(client, &[name]).await?;
     if copies.is_empty() {
         let is_old = |node: &&Node| node.feature_level() < Feature::VOLUME_LOCATIONS.level;
@@ -110,11 +112,12 @@ pub async fn source<'n>(
         }
     }
     if let Some(word) = chosen {
-        let node = resolve(word, nodes)?;
-        copies.retain(|copy| copy.node_id == node.id);
+        let is_id = copies.iter().any(|copy| copy.node_id == word);
+        let id = if is_id { word } else { &resolve(word, nodes)?.id };
+        copies.retain(|copy| copy.node_id == id);
     }
     match &in_use(copies)[..] {
-        [only] => Ok(resolve(&only.node_id, nodes)?),
+        [only] => Ok(only.node_id.clone()),
         [] => {
             let place = chosen.map(|node| format!(" on {node}")).unwrap_or_default();
             bail!("volume {name} has no current copy{place}: see `shoal volume ls`")
@@ -124,18 +127,23 @@ pub async fn source<'n>(
 }
 
 /// The column COPY of `shoal volume ls`.
-pub fn describe(copy: &VolumeLocation) -> String {
+pub fn describe(volume: &Volume, copy: Option<&VolumeLocation>) -> String {
+    let is_outdated = volume.stamp.as_ref().is_some_and(|it| it.outdated);
+    let Some(copy) = copy.filter(|it| !is_outdated || it.adopts) else {
+        return if is_outdated { "outdated".to_owned() } else { String::new() };
+    };
     let services: Vec<_> = copy.bindings.iter().map(|it| it.service.as_str()).collect();
     match copy.state() {
         _ if copy.remote => "remote".to_owned(),
         _ if copy.moving.is_some() => "moving".to_owned(),
+        VolumeState::Missing => "unexpected".to_owned(),
         _ if !services.is_empty() => format!("bound to {}", services.join(",")),
         VolumeState::Outdated | VolumeState::Incoming => "outdated".to_owned(),
-        VolumeState::Current | VolumeState::New | VolumeState::Missing => String::new(),
+        VolumeState::Current | VolumeState::New => String::new(),
     }
 }
 
 fn hostnames(nodes: &[Node], copies: &[VolumeLocation]) -> String {
-    let holders = nodes.iter().filter(|node| copies.iter().any(|copy| copy.node_id == node.id));
-    shoal_api::access::hostnames(holders).unwrap_or_default()
+    let name = |id: &String| resolve(id, nodes).map_or(id.as_str(), Node::hostname).to_owned();
+    abridged(copies.iter().map(|copy| name(&copy.node_id)))
 }

@@ -22,6 +22,7 @@ pub mod locations;
 mod members;
 mod moving;
 mod prune;
+mod reset;
 mod rm;
 mod transfer;
 
@@ -77,6 +78,8 @@ pub enum Verb {
     Move(moving::Args),
     /// Let a volume's tasks start on another node, without its data. Nothing is deleted.
     Abandon(locations::AbandonArgs),
+    /// Delete a bound volume's data, and let its task start with an empty volume.
+    Reset(reset::Args),
 }
 
 /// Does what the verb says.
@@ -104,6 +107,7 @@ pub async fn run(client: &Client, verb: Verb) -> Result<()> {
         Verb::Import(args) => archive::import(client, args).await,
         Verb::Move(args) => moving::run(client, &args).await,
         Verb::Abandon(args) => locations::abandon(client, &args).await,
+        Verb::Reset(args) => reset::run(client, &args).await,
         Verb::Prune(args) => prune::run(client, &args).await,
     }
 }
@@ -135,7 +139,7 @@ async fn ls(
             Some(Usage::Unverified) => "unknown",
             Some(_) => "in use",
         };
-        let copy = inventory.location(&found).map(locations::describe).unwrap_or_default();
+        let copy = locations::describe(&found.1, inventory.location(&found));
         let (node, volume) = found;
         let mut cells = vec![volume.driver, volume.name.clone(), node.name, status.to_owned()];
         cells.extend(sizes.then(|| volume.bytes.map_or_else(|| "N/A".to_owned(), size)));

@@ -65,9 +65,21 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     let nodes = client.nodes().await?;
     let own = client.local().await?.info(InfoRequest {}).await?.into_inner().node_id;
     let target = resolve(&args.node, &nodes)?;
-    let source =
-        locations::source(client, &nodes, &args.volume, ("--from", args.from.as_deref())).await?;
-    let [from, to] = [source, target].map(|node| NodeRuntime::of(client, node, &own));
+    let copies = locations::list(client, &[&args.volume]).await?;
+    // After `volume abandon`, a copy is taken back where it is.
+    let is_abandoned = !copies.is_empty() && copies.iter().all(|copy| !copy.is_active());
+    let source = match args.use_existing && args.from.is_none() && is_abandoned {
+        true => target.id.clone(),
+        false => {
+            locations::source(client, &nodes, &args.volume, ("--from", args.from.as_deref()))
+                .await?
+        }
+    };
+    let from = match resolve(&source, &nodes) {
+        Ok(node) => NodeRuntime::of(client, node, &own),
+        Err(_) => NodeRuntime::removed(client, &source),
+    };
+    let to = NodeRuntime::of(client, target, &own);
     let moved = Move { client, args, from, to }.run().await?;
     if args.wait.detach {
         return Ok(());
@@ -108,9 +120,13 @@ impl Move<'_> {
         }
         let (from, to) = (&self.from.name, &self.to.name);
         for VolumeLocation { name, .. } in &sources {
+            if self.from.id == self.to.id {
+                say(&format!("Switched {name} to the files on {to}\n"));
+                continue;
+            }
             say(&format!("Moved {name} from {from} to {to}\n"));
             // A host that has joined again has only one copy, and the command would delete it.
-            if from != to {
+            if from != to && !self.from.is_removed() {
                 self.progress(&format!("{from} keeps the old copy: `shoal volume rm --force --node {from} {name}` deletes it"));
             }
         }

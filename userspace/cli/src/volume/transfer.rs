@@ -40,7 +40,8 @@ pub async fn copy(
     quiet: bool,
 ) -> Result<u64> {
     let volume = reference(name, &client.services().await?);
-    let pieces = download(from, volume.clone(), false).await?;
+    let request = ExportVolumeRequest { volume: Some(volume.clone()), ..<_>::default() };
+    let pieces = download(from, request).await?;
     let pieces = if quiet { pieces } else { with_progress(pieces) };
     let bytes = upload(to, volume, true, pieces).await?;
     // The source's own check has ended before the target's sync.
@@ -57,8 +58,7 @@ pub fn reference(name: &str, services: &[Service]) -> VolumeRef {
 }
 
 /// Starts an export.
-pub async fn download(node: &NodeRuntime<'_>, volume: VolumeRef, force: bool) -> Result<Pieces> {
-    let request = ExportVolumeRequest { volume: Some(volume), force };
+pub async fn download(node: &NodeRuntime<'_>, request: ExportVolumeRequest) -> Result<Pieces> {
     let name = node.name.clone();
     let pieces = in_time(node.export_volume(request)).await.flatten();
     let pieces = pieces.map_err(|error| on_node(&name, error))?;

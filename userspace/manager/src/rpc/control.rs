@@ -9,26 +9,28 @@ use shoal_api::events::User;
 use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
 use shoal_api::{
-    Cluster, Config, CreateAddressRequest, CreateAddressResponse, CreateConfigRequest,
-    CreateConfigResponse, CreateNetworkRequest, CreateNetworkResponse, CreateSecretRequest,
-    CreateSecretResponse, CreateServiceRequest, CreateServiceResponse, FindRequest, FindResponse,
-    GetClusterRequest, GetClusterResponse, GetConfigRequest, GetConfigResponse,
-    GetDenyListResponse, GetUnlockKeyRequest, GetUnlockKeyResponse, ListAddressesResponse,
-    ListConfigsResponse, ListNetworksResponse, ListNodesResponse, ListRequest, ListSecretsResponse,
-    ListServicesResponse, ListTasksRequest, ListTasksResponse, ListVolumeLocationsRequest,
-    ListVolumeLocationsResponse, OverviewRequest, OverviewResponse, Predefined,
-    RemoveAddressRequest, RemoveAddressResponse, RemoveConfigRequest, RemoveConfigResponse,
-    RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest, RemoveNodeResponse,
-    RemoveSecretRequest, RemoveSecretResponse, RemoveServiceRequest, RemoveServiceResponse,
-    Service, StatusRequest, StatusResponse, SummaryRequest, SummaryResponse, Task,
-    UpdateClusterRequest, UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest,
+    CheckServiceRequest, CheckServiceResponse, Cluster, Config, CreateAddressRequest,
+    CreateAddressResponse, CreateConfigRequest, CreateConfigResponse, CreateNetworkRequest,
+    CreateNetworkResponse, CreateSecretRequest, CreateSecretResponse, CreateServiceRequest,
+    CreateServiceResponse, FindRequest, FindResponse, GetClusterRequest, GetClusterResponse,
+    GetConfigRequest, GetConfigResponse, GetDenyListResponse, GetUnlockKeyRequest,
+    GetUnlockKeyResponse, ListAddressesResponse, ListConfigsResponse, ListNetworksResponse,
+    ListNodesResponse, ListRequest, ListSecretsResponse, ListServicesResponse, ListTasksRequest,
+    ListTasksResponse, ListVolumeLocationsRequest, ListVolumeLocationsResponse, OverviewRequest,
+    OverviewResponse, Predefined, RemoveAddressRequest, RemoveAddressResponse, RemoveConfigRequest,
+    RemoveConfigResponse, RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest,
+    RemoveNodeResponse, RemoveSecretRequest, RemoveSecretResponse, RemoveServiceRequest,
+    RemoveServiceResponse, Service, StatusRequest, StatusResponse, SummaryRequest, SummaryResponse,
+    Task, UpdateClusterRequest, UpdateClusterResponse, UpdateClusterWrite, UpdateConfigRequest,
     UpdateConfigResponse, UpdateDenyListRequest, UpdateDenyListResponse, UpdateNodeRequest,
     UpdateNodeResponse, UpdateSecretRequest, UpdateSecretResponse, UpdateServiceRequest,
     UpdateServiceResponse, UpdateSlotRequest, UpdateSlotResponse, UpdateTaskRequest,
     UpdateTaskResponse, UpdateVolumeLocationRequest, UpdateVolumeLocationResponse, WatchRequest,
     Write,
 };
-use shoal_control::{Refusal, Store, check_features, network_warnings, service_warnings};
+use shoal_control::{
+    Refusal, Store, check_features, check_volumes, network_warnings, service_warnings,
+};
 use tonic::{Request, Response, Status};
 
 use super::watching::{self, Watch};
@@ -91,6 +93,17 @@ impl ControlRpc {
 
 #[tonic::async_trait]
 impl Control for ControlRpc {
+    async fn check_service(
+        &self,
+        request: Request<CheckServiceRequest>,
+    ) -> Result<Response<CheckServiceResponse>, Status> {
+        self.catch_up(&request).await?;
+        let spec = request.into_inner().spec.unwrap_or_default();
+        let checked = check_volumes(&self.0.view.store(), &spec);
+        checked.map_err(|refusal| status::refused(&refusal.into()))?;
+        Ok(Response::new(CheckServiceResponse {}))
+    }
+
     async fn create_service(
         &self,
         request: Request<CreateServiceRequest>,

@@ -71,10 +71,12 @@ impl Dispatcher for DispatcherRpc {
     ) -> Result<Response<HeartbeatResponse>, Status> {
         let Caller { node_id: caller, .. } = caller::member(&self.0, &request)?;
         let (reply, known) = oneshot::channel();
-        self.send(Command::Heartbeat { caller, request: request.into_inner(), reply })?;
+        let request = request.into_inner();
+        self.send(Command::Heartbeat { caller: caller.clone(), request, reply })?;
         match known.await {
             Ok(Some(heartbeat_period_ns)) => {
-                Ok(Response::new(HeartbeatResponse { heartbeat_period_ns }))
+                let stamp_orders = shoal_control::stamp_orders(&self.0.view.store(), &caller);
+                Ok(Response::new(HeartbeatResponse { heartbeat_period_ns, stamp_orders }))
             }
             Ok(None) => Err(status::no_session()),
             Err(_dropped) => Err(not_here(&self.0)),

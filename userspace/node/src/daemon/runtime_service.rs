@@ -68,8 +68,7 @@ impl Runtime for RuntimeService {
         &self,
         request: Request<ExportVolumeRequest>,
     ) -> Result<Response<Self::ExportVolumeStream>, Status> {
-        let ExportVolumeRequest { volume, force } = request.into_inner();
-        let pieces = self.0.export_volume(volume.unwrap_or_default(), force).await;
+        let pieces = self.0.export_volume(request.into_inner()).await;
         Ok(Response::new(Box::pin(pieces.map_err(status)?.map(Ok))))
     }
 

@@ -8,7 +8,7 @@ use shoal_agent::executor::host::Runtimes;
 use shoal_api::VolumeReport;
 use shoal_loops::{End, supervise};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
@@ -23,8 +23,10 @@ pub fn watch(runtimes: Runtimes) -> watch::Receiver<Option<VolumeReport>> {
 }
 
 async fn poll(runtimes: Runtimes, sender: watch::Sender<Option<VolumeReport>>) -> End {
+    let mut changes = Runtimes::changes();
     loop {
         let began = Instant::now();
+        changes.mark_unchanged();
         match runtimes.volumes(false).await {
             Ok(volumes) => {
                 let report = Some(VolumeReport::of(&volumes));
@@ -35,6 +37,10 @@ async fn poll(runtimes: Runtimes, sender: watch::Sender<Option<VolumeReport>>) -
             // The last report stays: an empty one would say that the volumes are gone.
             Err(error) => tracing::debug!(%error, "cannot list the volumes"),
         }
-        sleep((began.elapsed() * TIME_SHARE).clamp(MIN_INTERVAL, MAX_INTERVAL)).await;
+        let took = began.elapsed();
+        // A burst of changes is reported in one list.
+        sleep(took).await;
+        let _ =
+            timeout((took * TIME_SHARE).clamp(MIN_INTERVAL, MAX_INTERVAL), changes.changed()).await;
     }
 }

@@ -3,6 +3,7 @@
 mod agents_know;
 mod bounded;
 mod converged;
+pub mod data;
 mod forward;
 mod jobs;
 mod members;
@@ -15,7 +16,6 @@ mod slots;
 mod trusted;
 mod unique;
 mod updates;
-pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub struct Memory {
     told: Told,
     restarts: restarts::Memory,
     updates: updates::Memory,
-    pub volumes: volumes::Memory,
+    pub data: data::Memory,
 }
 
 /// When each task was told to stop.

@@ -13,7 +13,7 @@ use super::engine::{Engine, EngineError};
 use super::{devices, spec};
 use crate::executor::findings::{Findings, literal_mounts};
 use crate::executor::native::volumes::{VolumeError, is_local};
-use crate::executor::{ExecutorError, api_socket};
+use crate::executor::{ExecutorError, api_socket, stamp_file};
 
 /// Label that engines put on volumes without a name of their user's, since release 23.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
@@ -43,25 +43,27 @@ impl EngineHost {
         let unused = self.list(ListVolumesOptions { filters: Some(dangling.into()) }).await?;
         let unused: BTreeSet<_> = unused.into_iter().map(|volume| volume.name).collect();
         let users = self.users().await?;
-        let describe = |volume: bollard::models::Volume| {
-            let created = volume.created_at.as_deref().and_then(shoal_api::rfc3339::parse);
-            let is_id =
-                volume.name.len() == 64 && volume.name.bytes().all(|it| it.is_ascii_hexdigit());
-            Volume {
-                in_use: !unused.contains(&volume.name),
-                idle: users.get(&volume.name).is_some_and(|users| !users.is_mounted),
-                anonymous: is_id || volume.labels.contains_key(ANONYMOUS),
-                name: volume.name,
-                driver: volume.driver,
-                labels: volume.labels.into_iter().collect(),
-                options: volume.options.into_iter().collect(),
-                created_at_ns: created.unwrap_or_default(),
-                mountpoint: volume.mountpoint,
-                ..Volume::default()
-            }
+        let with_use = |volume: Volume| Volume {
+            in_use: !unused.contains(&volume.name),
+            idle: users.get(&volume.name).is_some_and(|users| !users.is_mounted),
+            ..volume
         };
         let all = self.list(ListVolumesOptions::default()).await?.into_iter();
-        Ok(all.filter(|it| !volumes::is_staging(it)).map(describe).collect())
+        Ok(all.filter(|it| !volumes::is_staging(it)).map(describe).map(with_use).collect())
+    }
+
+    /// A volume without its use.
+    ///
+    /// * `name` - a valid one, since it becomes part of the request's path.
+    pub(in crate::executor) async fn volume(
+        &self,
+        name: &str,
+    ) -> Result<Option<Volume>, VolumeError> {
+        let found = self.0.client().await?.inspect_volume(name).await;
+        match found.map_err(|error| self.0.error(error)) {
+            Err(error) if error.is_missing() => Ok(None),
+            found => Ok(Some(describe(found?))),
+        }
     }
 
     async fn list(
@@ -115,6 +117,22 @@ impl EngineHost {
         };
         ask.await.unwrap_or_default()
     }
+}
+
+fn describe(volume: bollard::models::Volume) -> Volume {
+    let created = volume.created_at.as_deref().and_then(shoal_api::rfc3339::parse);
+    let is_id = volume.name.len() == 64 && volume.name.bytes().all(|it| it.is_ascii_hexdigit());
+    let volume = Volume {
+        anonymous: is_id || volume.labels.contains_key(ANONYMOUS),
+        name: volume.name,
+        driver: volume.driver,
+        labels: volume.labels.into_iter().collect(),
+        options: volume.options.into_iter().collect(),
+        created_at_ns: created.unwrap_or_default(),
+        mountpoint: volume.mountpoint,
+        ..Volume::default()
+    };
+    Volume { stamp: stamp_file::read(&volume), ..volume }
 }
 
 impl From<EngineError> for VolumeError {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures::future::Either;
 use futures::stream::{self, BoxStream, StreamExt as _};
-use shoal_api::{Volume, VolumePiece, VolumeRef};
+use shoal_api::{ExportVolumeRequest, Volume, VolumePiece, VolumeRef};
 use shoal_images::volume::{Survey, pack, unpack};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
@@ -31,7 +31,7 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// A volume's name in one runtime. The volume need not exist.
 #[derive(Clone)]
-struct Place {
+pub(super) struct Place {
     name: String,
     owner: Owner,
 }
@@ -46,15 +46,21 @@ impl Runtimes {
     /// A volume's archive. Unless forced, it ends with an error if the volume was used meanwhile.
     ///
     /// # Errors
-    /// There is no such volume, its files are not on this node, or it is mounted.
+    /// There is no such volume, its files are not on this node, or it is outdated or mounted.
     pub async fn export_volume(
         &self,
-        volume: VolumeRef,
-        force: bool,
+        request: ExportVolumeRequest,
     ) -> Result<BoxStream<'static, VolumePiece>, VolumeError> {
-        let place = self.place(volume, true).await?;
+        let ExportVolumeRequest { volume, force, outdated } = request;
+        let place = self.place(volume.unwrap_or_default(), true).await?;
         let name = &place.name;
         let volume = place.plain().await?.ok_or_else(|| VolumeError::NotFound(name.clone()))?;
+        if volume.stamp.as_ref().is_some_and(|it| it.outdated) && !outdated {
+            return Err(VolumeError::Conflict(format!(
+                "volume {name} was moved or abandoned, so this copy is outdated: export the \
+                 current one on a manager, or this one with --outdated"
+            )));
+        }
         let users = place.users().await?;
         if users.is_mounted && !force {
             return Err(VolumeError::Conflict(format!(
@@ -114,8 +120,15 @@ impl Runtimes {
         }
     }
 
-    /// * `may_fall_back` - to the other runtime, if only that has the volume.
-    async fn place(&self, volume: VolumeRef, may_fall_back: bool) -> Result<Place, VolumeError> {
+    /// If both runtimes have the volume, the one with the later stamp is meant, or else the one
+    /// that is mounted.
+    ///
+    /// * `may_fall_back` - to the other runtime, if only that has the volume, without a stamp.
+    pub(super) async fn place(
+        &self,
+        volume: VolumeRef,
+        may_fall_back: bool,
+    ) -> Result<Place, VolumeError> {
         check_name(&volume.name)?;
         let at = |owner| Place { name: volume.name.clone(), owner };
         let native = at(Owner::Native(self.store.clone()));
@@ -123,8 +136,11 @@ impl Runtimes {
             return Ok(native);
         };
         let (meant, other) = if volume.native() { (native, engine) } else { (engine, native) };
-        let falls_back =
-            may_fall_back && meant.find().await?.is_none() && other.find().await?.is_some();
+        let falls_back = match (meant.rank().await?, other.rank().await?) {
+            (_, None) => false,
+            (None, Some((stamp, _))) => may_fall_back || stamp.is_some() && !volume.native(),
+            (meant, other) => other > meant && !volume.native(),
+        };
         Ok(if falls_back { other } else { meant })
     }
 }
@@ -210,6 +226,7 @@ impl Place {
             }
         }
         tracing::info!(volume = self.name, "imported a volume");
+        super::stamps::announce_change();
         Ok(())
     }
 
@@ -248,13 +265,17 @@ impl Place {
         )))
     }
 
-    async fn find(&self) -> Result<Option<Volume>, VolumeError> {
+    pub(super) async fn find(&self) -> Result<Option<Volume>, VolumeError> {
         Ok(match &self.owner {
             Owner::Native(store) => store.describe(&self.name),
-            Owner::Engine(engine) => {
-                engine.volumes().await?.into_iter().find(|it| it.name == self.name)
-            }
+            Owner::Engine(engine) => engine.volume(&self.name).await?,
         })
+    }
+
+    /// The generation of the volume and whether it is mounted, if it exists.
+    async fn rank(&self) -> Result<Option<(Option<u64>, bool)>, VolumeError> {
+        let Some(volume) = self.find().await? else { return Ok(None) };
+        Ok(Some((volume.stamp.map(|it| it.generation), self.users().await?.is_mounted)))
     }
 
     async fn users(&self) -> Result<Users, VolumeError> {

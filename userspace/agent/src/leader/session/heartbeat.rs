@@ -4,14 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::dispatcher_client::DispatcherClient;
-use shoal_api::{HeartbeatRequest, Obstacle, SessionStart, VolumeReport};
+use shoal_api::{
+    HeartbeatRequest, HeartbeatResponse, Obstacle, SessionStart, StampOrder, VolumeReport,
+};
 use shoal_transport::Credentials;
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use tonic::transport::Channel;
 
 use super::call::{Ended, MISSED, answer, refused};
 use crate::data_path::Paths;
+use crate::executor::host::Runtimes;
 use crate::kernel::Kernel;
 use crate::peers::Peers;
 
@@ -34,6 +38,7 @@ pub(super) struct Heartbeat {
     pub(super) obstacles: watch::Receiver<Obstacle>,
     pub(super) engine_warning: watch::Receiver<Option<&'static str>>,
     pub(super) volumes: watch::Receiver<Option<VolumeReport>>,
+    pub(super) runtimes: Runtimes,
     pub(super) paths: watch::Receiver<Paths>,
     pub(super) peers: Peers,
     pub(super) restart_notice: watch::Sender<RestartNotice>,
@@ -57,6 +62,7 @@ impl Heartbeat {
         let mut restart_notice = self.restart_notice.subscribe();
         let mut encryption = self.peers.encryption();
         let mut missed = 0;
+        let mut stamping: Option<JoinHandle<()>> = None;
         loop {
             let changed = tokio::select! {
                 _ = ticks.tick() => Ok(()),
@@ -109,8 +115,15 @@ impl Heartbeat {
                     if restarts {
                         self.restart_notice.send_replace(RestartNotice::Heard);
                     }
+                    let HeartbeatResponse { heartbeat_period_ns: wanted, stamp_orders } =
+                        answered.into_inner();
+                    // A slow disk must not delay heartbeats. The next response repeats the orders.
+                    if !stamp_orders.is_empty()
+                        && stamping.as_ref().is_none_or(JoinHandle::is_finished)
+                    {
+                        stamping = Some(tokio::spawn(stamp(self.runtimes.clone(), stamp_orders)));
+                    }
                     // None is told by a manager that does not know how.
-                    let wanted = answered.into_inner().heartbeat_period_ns;
                     if wanted != 0 && wanted != period {
                         period = wanted;
                         ticks = every(period);
@@ -123,6 +136,15 @@ impl Heartbeat {
             if missed == MISSED {
                 return Ended::Silent;
             }
+        }
+    }
+}
+
+async fn stamp(runtimes: Runtimes, orders: Vec<StampOrder>) {
+    for order in orders {
+        let volume = order.name.clone();
+        if let Err(error) = runtimes.stamp(order).await {
+            tracing::warn!(volume, %error, "failed to stamp a volume; retrying");
         }
     }
 }

@@ -44,7 +44,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("HeartbeatRequest", Checked, "session_id issuer_digest"),
     ("HeartbeatRequest", Stated, "held_index obstacle restarts"),
     ("HeartbeatRequest", Nested, "kernel reachability volumes"),
-    ("VolumeReport", Stated, "local remote truncated"),
+    ("VolumeReport", Stated, "local remote truncated stamps"),
     ("Reachability", Stated, "reached unreachable"),
     (
         "KernelReport",

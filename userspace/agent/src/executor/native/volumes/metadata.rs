@@ -1,14 +1,15 @@
 //! The file that describes a volume. It alone says where the data is, so it is never guessed.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write as _};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::error::VolumeError;
 use super::{DATA, LOCAL};
+use crate::task_state::disk::replace_durably;
 
 /// Its name in a volume's directory.
 pub(super) const METADATA: &str = "volume.json";
@@ -48,11 +49,6 @@ impl Metadata {
 
     /// Writes it so that it survives a power failure.
     pub(super) fn save(&self, dir: &Path) -> io::Result<()> {
-        let temporary = dir.join(format!("{METADATA}.new"));
-        let mut file = File::create(&temporary)?;
-        file.write_all(&serde_json::to_vec_pretty(self)?)?;
-        file.sync_all()?;
-        fs::rename(temporary, dir.join(METADATA))?;
-        dir.ancestors().take(2).try_for_each(|dir| File::open(dir)?.sync_all())
+        replace_durably(&dir.join(METADATA), &serde_json::to_vec_pretty(self)?)
     }
 }

@@ -41,6 +41,7 @@ pub(crate) use self::local::with_mounted;
 use self::metadata::{METADATA, Metadata};
 use self::plugin::Plugin;
 pub(crate) use self::users::Users;
+use crate::executor::stamp_file;
 use crate::host::eviction::bytes_below;
 use crate::host::layout::TASKS;
 use crate::task_state::disk::{make_private, replace};
@@ -269,7 +270,7 @@ impl Store {
         let created = fs::metadata(stamped).and_then(|it| it.modified());
         let created = created.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let data = is_local(&driver).then(|| self.dir(name).join(DATA).display().to_string());
-        Some(Volume {
+        let volume = Volume {
             name: name.to_owned(),
             created_at_ns: created.and_then(|it| it.as_nanos().try_into().ok()).unwrap_or(0),
             mountpoint: data.unwrap_or_default(),
@@ -279,7 +280,8 @@ impl Store {
             anonymous,
             error,
             ..Volume::default()
-        })
+        };
+        Some(Volume { stamp: stamp_file::read(&volume), ..volume })
     }
 
     fn held(&self, task_id: &str) -> BTreeSet<String> {

@@ -1,0 +1,173 @@
+//! Which copy a task's assignment names, and what the nodes are told to stamp.
+
+use std::time::Duration;
+
+use shoal_api::update_volume_location_request::Action;
+use shoal_api::{
+    ExistingCopy, ExpectedCopy, JoinRequest, NodeAvailability, ResetVolume, TaskState,
+    VolumeReport, VolumeStamp,
+};
+
+use super::Bed;
+use super::silence::with_volume;
+use super::volumes::{database, local};
+use crate::{Input, VolumeRefusal, stamp_orders};
+
+impl Bed {
+    /// What a node reports once it has written the stamp of `data` that the managers want.
+    pub(super) fn disk(&self, node: &str) -> VolumeReport {
+        stamped(self.store.copy_on("data", node).unwrap().stamp.clone().unwrap())
+    }
+
+    fn expected(&self) -> ExpectedCopy {
+        self.live("db").pop().unwrap().expected_copies.pop().unwrap()
+    }
+
+    fn orders(&self, node: &str) -> Vec<(u64, bool)> {
+        let stamps = stamp_orders(&self.store, node).into_iter().filter_map(|order| order.stamp);
+        stamps.map(|stamp| (stamp.generation, stamp.outdated)).collect()
+    }
+
+    fn switch(&mut self, nodes: [&str; 2], existing: ExistingCopy) {
+        let id = self.begin_move(nodes, existing).unwrap();
+        self.stop_unwanted("db");
+        self.act(nodes[0], Action::CommitMove(id)).unwrap();
+    }
+
+    fn force_new(&mut self) {
+        let manager = self.store.node("n1").unwrap().clone();
+        let node = JoinRequest {
+            node_id: manager.id.clone(),
+            addr: manager.addr.clone(),
+            data_path_addr: manager.data_path_addr.clone(),
+            description: manager.description.clone(),
+            ..JoinRequest::default()
+        };
+        let raft_id = manager.manager.as_ref().unwrap().raft_id;
+        self.step(vec![Input::ForceNew { id: 0, node, raft_id }]);
+    }
+}
+
+fn stamped(stamp: VolumeStamp) -> VolumeReport {
+    VolumeReport { stamps: [("data".to_owned(), stamp)].into(), ..local(&["data"]) }
+}
+
+#[test]
+fn the_permission_to_create_a_copy_is_used_up_before_the_task_starts() {
+    let mut bed = Bed::upgraded(3);
+    bed.create(with_volume("db", 1)).unwrap();
+    let first = bed.expected();
+    assert!(first.may_create && first.stamp.is_some());
+    bed.report(&bed.live("db")[0].clone(), TaskState::Ready);
+    let used = ExpectedCopy { may_create: false, ..first };
+    assert_eq!(bed.expected(), used);
+    bed.end_task(TaskState::Failed);
+    assert_eq!(bed.expected(), used);
+}
+
+#[test]
+fn a_move_has_the_source_marked_as_outdated_and_the_target_as_the_next_generation() {
+    let mut bed = database();
+    let first = bed.expected().stamp.unwrap();
+    bed.list_volumes("n3", bed.disk("n3"));
+    assert_eq!(bed.orders("n3"), []);
+    bed.switch(["n3", "n2"], ExistingCopy::Refuse);
+    assert_eq!([bed.orders("n3"), bed.orders("n2")], [[(1, true)], [(2, false)]]);
+    let stamp = Some(VolumeStamp { generation: 2, ..first });
+    assert_eq!(bed.expected(), ExpectedCopy { name: "data".into(), stamp, may_create: false });
+    for node in ["n2", "n3"] {
+        bed.list_volumes(node, bed.disk(node));
+        assert_eq!(bed.orders(node), []);
+    }
+}
+
+#[test]
+fn after_a_restore_a_task_waits_for_the_lists_and_then_for_a_choice_of_the_newer_copy() {
+    // The old copy's node may or may not have heard of the move.
+    for outdated in [false, true] {
+        let mut bed = database();
+        let first = bed.expected().stamp.unwrap();
+        bed.force_new();
+        bed.list_volumes("n3", stamped(VolumeStamp { outdated, ..first.clone() }));
+        bed.end_task(TaskState::Failed);
+        assert!(bed.wait_reason().starts_with("waits for the nodes to list their volumes"));
+        bed.list_volumes("n1", local(&[]));
+        bed.list_volumes("n2", stamped(VolumeStamp { generation: 2, ..first }));
+        assert_eq!(
+            bed.wait_reason(),
+            "waits for volume data, which is newer on node n2 than on node n3, where it is bound: \
+             continue with the newer copy with `shoal volume move --use-existing data n2`"
+        );
+        let spreads = bed.begin_move(["n3", "n1"], ExistingCopy::Refuse);
+        assert!(matches!(spreads, Err(VolumeRefusal::Faulty { .. })), "{spreads:?}");
+        bed.switch(["n3", "n2"], ExistingCopy::Use);
+        assert_eq!(bed.nodes_of("db"), ["n2"]);
+    }
+}
+
+#[test]
+fn a_worker_that_never_had_a_volume_cannot_claim_a_newer_copy() {
+    let mut bed = database();
+    let claim = VolumeStamp { identity: "guess".into(), generation: u64::MAX, outdated: false };
+    bed.list_volumes("n2", stamped(claim));
+    bed.end_task(TaskState::Failed);
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+    bed.switch(["n3", "n1"], ExistingCopy::Refuse);
+    assert_eq!(bed.orders("n1"), [(2, false)]);
+}
+
+#[test]
+fn an_abandoned_copy_is_never_started_on_until_a_user_takes_it_back() {
+    let mut bed = database();
+    bed.list_volumes("n3", bed.disk("n3"));
+    ["n1", "n2"].into_iter().for_each(|it| bed.set_availability(it, NodeAvailability::Pause));
+    bed.scale(0);
+    bed.act("n3", Action::Abandon(<_>::default())).unwrap();
+    bed.scale(1);
+    assert!(bed.wait_reason().starts_with("waits for a node without an outdated copy"));
+    bed.switch(["n3", "n3"], ExistingCopy::Use);
+    assert_eq!((bed.nodes_of("db"), bed.orders("n3")), (vec!["n3".into()], vec![(2, false)]));
+    assert!(!bed.expected().may_create);
+}
+
+#[test]
+fn a_reset_needs_a_stopped_task_and_gives_one_new_permission() {
+    let mut bed = database();
+    let reset = || Action::Reset(ResetVolume::default());
+    assert!(matches!(bed.act("n3", reset()), Err(VolumeRefusal::Mounted { .. })));
+    bed.scale(0);
+    bed.act("n3", reset()).unwrap();
+    bed.update("db", |spec| spec.replicas = 1).unwrap();
+    let ExpectedCopy { stamp, may_create, .. } = bed.expected();
+    assert_eq!((bed.nodes_of("db"), may_create), (vec!["n3".into()], true));
+    assert_eq!(stamp.unwrap().generation, 2);
+}
+
+#[test]
+fn an_upgrade_from_0_3_stamps_running_volumes_and_removes_only_the_implied_wait() {
+    let mut bed = Bed::new(3);
+    let waiting = |name: &str| {
+        let mut spec = with_volume(name, 1);
+        super::volumes::mounts(&mut spec)[0].source =
+            if name == "db" { "data" } else { name }.into();
+        spec.set_reschedule_after_ns(Some(300_000_000_000));
+        spec
+    };
+    let nodes = ["n1", "n2", "n3"];
+    nodes.into_iter().for_each(|node| drop(bed.open_at_level(node, 4)));
+    bed.deploy(waiting("db"));
+    bed.pass(Duration::from_millis(100));
+    nodes.into_iter().for_each(|node| drop(bed.open_at_level(node, 5)));
+    bed.pass(Duration::from_millis(100));
+    bed.deploy(waiting("chosen"));
+    let (task, node) = (bed.wanted("db"), bed.nodes_of("db").remove(0));
+    assert_eq!(bed.orders(&node), []);
+    nodes.into_iter().for_each(|node| bed.upgrade(node));
+    assert_eq!((bed.wanted("db"), bed.orders(&node)), (task, vec![(1, false)]));
+    let wait = |bed: &Bed, name| bed.service(name).spec.unwrap().reschedule_after_ns();
+    assert_eq!([wait(&bed, "db"), wait(&bed, "chosen")], [None, Some(300_000_000_000)]);
+    bed.update("db", |spec| *spec = waiting("db")).unwrap();
+    bed.control.lost();
+    bed.pass(Duration::from_millis(100));
+    assert!(wait(&bed, "db").is_some(), "it is removed only once");
+}
