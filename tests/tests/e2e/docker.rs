@@ -66,6 +66,19 @@ fn a_remapped_user_reads_its_private_secret() {
         ensure!(log.contains("7:8 daemon:200000:65536 0 200000 65536"), "{log}{tasks}");
         Ok(())
     });
+    // The shim also takes a placeholder off inside a user namespace.
+    let (base, image) =
+        (cluster.must(lab.docker("n1", &["create", IMAGE, "sh"])), "localhost:1/db");
+    cluster.must(lab.docker("n1", &["commit", "--change", "VOLUME /db/data", base.trim(), image]));
+    let create = "service create -d --name db --mount src=db,dst=/db";
+    let script = "[ $(stat -c %d /db) = $(stat -c %d /db/data) ] && echo same; sleep 99";
+    cluster.shoal(&Vec::from_iter(create.split(' ').chain([image, "sh", "-c", script])));
+    cluster.wait("the task to see the named volume at its image's volume", 40, || {
+        let tasks = lab.shoal("n1", &["service", "ps", "--no-trunc", "db"])?;
+        let log = lab.shoal("n1", &["service", "logs", "db"])?;
+        ensure!(log.contains("same"), "{log}{tasks}");
+        Ok(())
+    });
 }
 
 #[test]
