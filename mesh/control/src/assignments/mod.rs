@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    AssignmentChange, Assignments, AssignmentsType, RouteNode, Task, TaskState,
+    AssignmentChange, Assignments, AssignmentsType, ExpectedCopy, RouteNode, Task, TaskState,
     assignment_change::Item,
 };
 
@@ -82,13 +82,14 @@ struct AssignedTask {
 
 /// The parts of a task that an agent must hear of when they change. The status is the agent's own
 /// report, and the spec changes only with the networks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 struct ToldTask {
     desired: TaskState,
     /// The sum of its backend numbers: another one when a network comes or goes.
     backends: u32,
     /// The node filters those ports until it hears that the task has ended.
     holds_host_network_ports: bool,
+    expected_copies: Box<[ExpectedCopy]>,
 }
 
 /// The changes to send to one node. Files are sent before the first task that needs them, and are
@@ -317,9 +318,9 @@ impl AssignmentSets {
             return;
         }
         let told = pass.told(id, task, &mut self.drains);
-        if assigned.told != Some(told) {
+        if assigned.told.as_ref() != Some(&told) {
+            by_node.entry(assigned.node).or_default().put.push(telling(task, &told));
             assigned.told = Some(told);
-            by_node.entry(assigned.node).or_default().put.push(telling(task, told));
         }
     }
 
@@ -331,8 +332,8 @@ impl AssignmentSets {
             let told = pass.told(&id, task, &mut self.drains);
             let assigned = self.tasks.entry(id);
             let fresh = AssignedTask { node: *node, routes: Vec::new(), told: None };
+            changes.push(telling(task, &told));
             assigned.or_insert(fresh).told = Some(told);
-            changes.push(telling(task, told));
         }
         changes
     }
@@ -353,6 +354,7 @@ impl StorePass<'_> {
             desired: task.desired_state(),
             backends: task.attachments.iter().map(|it| it.backend).fold(0, u32::wrapping_add),
             holds_host_network_ports: task.holds_host_network_ports(),
+            expected_copies: task.expected_copies.as_slice().into(),
         };
         let is_in_rings = task.is_up() && !task.attachments.is_empty();
         let asked = task.meta.as_ref().map_or(self.now, |meta| Timestamp(meta.updated_at_ns));
@@ -382,7 +384,7 @@ fn first_and_count(mut names: impl Iterator<Item = impl Display>) -> Option<Stri
     })
 }
 
-fn telling(task: &Task, told: ToldTask) -> AssignmentChange {
+fn telling(task: &Task, told: &ToldTask) -> AssignmentChange {
     let task = Task { desired_state: told.desired.into(), ..task.clone() };
     AssignmentChange { remove: false, item: Some(Item::Task(task)) }
 }

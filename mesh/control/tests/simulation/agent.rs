@@ -329,13 +329,20 @@ impl Agent {
         self.runs.insert(task.id.clone(), Run { task, state, runtime, next, confirmed });
     }
 
+    /// As in the agent, a task waits for the one that it replaces to leave their volumes.
+    fn waits_for_writer(&self, run: &Run) -> bool {
+        let task = &run.task;
+        let others = self.runs.values().filter(|it| run.state == TaskState::Ready && it.writes());
+        others.map(|it| &it.task).filter(|other| other.name() == task.name()).any(|other| {
+            task.excludes(other) || !oracle::is_wanted(other) && !oracle::volumes(other).is_empty()
+        })
+    }
+
     /// Tasks go on even while the agent is away.
     fn step_tasks(&mut self, now: Timestamp, dice: &mut Dice) {
-        // As in the agent, a task waits for the one that it replaces to leave their volumes.
-        let stopping = self.runs.values().filter(|it| it.writes() && !oracle::is_wanted(&it.task));
-        let stopping = stopping.filter(|run| !oracle::volumes(&run.task).is_empty());
-        let stopping: BTreeSet<_> = stopping.map(|run| run.task.name()).collect();
-        for run in self.runs.values_mut() {
+        for id in Vec::from_iter(self.runs.keys().cloned()) {
+            let is_held = self.waits_for_writer(&self.runs[&id]);
+            let run = self.runs.get_mut(&id).expect("it was listed");
             if now < run.next || run.state.is_terminal() {
                 continue;
             }
@@ -347,8 +354,7 @@ impl Agent {
                     self.disk.prepare(&run.task, run.runtime)
                 }
                 (TaskState::Ready, TaskState::Starting) => {
-                    self.disk.may_start(&run.task, run.runtime)
-                        && !stopping.contains(&run.task.name())
+                    self.disk.may_start(&run.task, run.runtime) && !is_held
                 }
                 _ => true,
             };

@@ -68,7 +68,10 @@ fn settled(store: &Store, service: &Service, task: &Task) {
             let node = node.map(|node| &node.id);
             assert_eq!(node, None, "{} waits though it fits: {err}", task.name());
         }
-        other => panic!("{} on {}: {other:?}", task.name(), task.node_id),
+        other => {
+            let copies = Vec::from_iter(store.volume_locations());
+            panic!("{} on {}: {other:?}, {task:#?} {copies:#?}", task.name(), task.node_id)
+        }
     }
 }
 

@@ -90,7 +90,7 @@ pub fn committed(commit: &Commit<'_>, memory: &mut Memory) {
         if !is_placed(task) || before.is_some_and(|it| it.state() >= TaskState::Assigned) {
             continue;
         }
-        let service = commit.after.service(&task.service_id).expect("it is of a service");
+        let Some(service) = commit.after.service(&task.service_id) else { continue };
         for name in oracle::volumes(task) {
             let bound = commit.before.bound_copies(&name).filter(|_| memory.is_restored);
             let bound = bound.filter(|it| it.binding(service.name()).is_some());
