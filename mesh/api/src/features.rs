@@ -115,6 +115,7 @@ impl Feature {
             Self::ADDRESS_POOLS,
             Self::DENY_LISTS,
             Self::SLOT_ACTIONS,
+            Self::VOLUME_STAMPS,
             Self::ENGINE_NETWORKS,
         ]
         .contains(&self);

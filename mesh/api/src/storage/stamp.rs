@@ -165,7 +165,10 @@ impl Fault<'_> {
             ],
             Self::Absent => [
                 format!("is missing on node {node}"),
-                format!("restore its disk or runtime there, import a backup, or {abandon}"),
+                format!(
+                    "restore its disk or runtime there, import a backup, start empty there with \
+                     `shoal volume reset {name}`, or elsewhere with `shoal volume abandon {name}`"
+                ),
             ],
         }
     }

@@ -260,10 +260,14 @@ fn note_absence(draft: &mut Draft<'_>, copy: &VolumeLocation) {
         && (copy.state() == VolumeState::Current
             || draft.is_moving(&copy.name)
             || !users(draft, copy).is_empty());
-    if may_be_newer {
-        return;
+    if !may_be_newer {
+        lose(draft, copy);
     }
-    if bound_services(draft, copy).next().is_none() {
+}
+
+/// A copy is gone from its node. The tasks that are bound to it wait for it.
+pub(super) fn lose(draft: &mut Draft<'_>, copy: &VolumeLocation) {
+    if bound_services(draft, copy).all(|service| service.pending_delete) {
         return draft.remove(Kind::VolumeLocation, &copy.id);
     }
     // Its disk may only be unmounted, so the task still goes nowhere else.

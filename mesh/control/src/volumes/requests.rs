@@ -11,11 +11,12 @@ use shoal_api::id::IdSource;
 use shoal_api::local_volume::{MOVE_LEASE, is_valid_name};
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
-    BeginVolumeMove, ExistingCopy, Kind, Node, NodeState, TaskState, UpdateState,
+    BeginVolumeMove, ExistingCopy, Node, NodeState, TaskState, UpdateState,
     UpdateVolumeLocationRequest, VolumeBinding, VolumeLocation, VolumeMove, VolumeStamp,
     VolumeState,
 };
 
+use super::inventory::lose;
 use super::location::{
     bound_services, describe, displace, edit, fault, hostname, is_available, is_enabled,
     knows_locations, upsert, users, volumes_of_slot,
@@ -72,7 +73,7 @@ pub(crate) fn update(
             if let Some(copy) =
                 draft.copy_on(&name, &node_id).filter(|it| users(draft, it).is_empty()).cloned()
             {
-                draft.remove(Kind::VolumeLocation, &copy.id);
+                lose(draft, &copy);
             }
             Vec::new()
         }

@@ -1,9 +1,9 @@
 //! `shoal volume reset`: deletes the data of a bound volume, and lets its task start empty.
 
 use anyhow::{Context as _, Result, ensure};
-use shoal_api::InfoRequest;
-use shoal_api::ResetVolume;
+use shoal_api::features::Feature;
 use shoal_api::update_volume_location_request::Action;
+use shoal_api::{InfoRequest, ResetVolume};
 use shoal_docker_model::resolve::resolve;
 
 use super::locations;
@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::node_runtime::NodeRuntime;
 use crate::output::confirm;
 use crate::say;
+use crate::service::feature_gate;
 
 /// Flags and arguments of `shoal volume reset`.
 #[derive(clap::Args)]
@@ -28,6 +29,7 @@ pub struct Args {
 
 /// Deletes the copy, and then tells the managers. In between, its task waits.
 pub async fn run(client: &Client, args: &Args) -> Result<()> {
+    feature_gate::require(client, Feature::VOLUME_STAMPS).await?;
     let (name, nodes) = (&args.volume, client.nodes().await?);
     let id = locations::source(client, &nodes, name, ("--node", args.node.as_deref())).await?;
     let node = resolve(&id, &nodes).with_context(|| {

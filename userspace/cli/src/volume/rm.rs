@@ -53,9 +53,15 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
         }
         for found @ (node, volume) in found {
             node.remove_volume(volume).await.with_context(|| format!("node {}", node.name))?;
-            if inventory.location(found).is_some() {
-                // Or its tasks would wait for it to come back.
+            if let Some(copy) = inventory.location(found) {
+                // The node's own report may come after a new service has been created.
                 locations::update(client, name, &node.id, Action::Removed(true)).await?;
+                if !copy.bindings.is_empty() && !copy.remote && inventory.usage(found).is_some() {
+                    eprintln!(
+                        "Tasks that are bound to {name} now wait for it: import a backup, or let \
+                         them start empty with `shoal volume reset {name}`"
+                    );
+                }
             }
         }
         Ok(())
