@@ -100,23 +100,26 @@ impl Lab {
         let name = "localhost:1/programs:latest";
         self.archive()?;
         let (root, archive) = (self.dir().join("programs"), self.dir().join("programs.tar"));
-        let copy = |from: &Path, to: &Path| -> Result<()> {
-            fs::create_dir_all(to.parent().context("a directory lies in another")?)?;
-            let output = Command::new("cp").arg("--archive").args([from, to]).output()?;
-            checked("cp", &output).map(drop)
-        };
-        copy(&self.dir().join("image"), &root)?;
-        for program in programs {
-            add_program(program, &root, &program.to_string_lossy())?;
-        }
-        for directory in directories {
-            copy(directory, &inside(&root, &directory.to_string_lossy()))?;
-        }
-        pack(&root, &archive)?;
+        copy_tree(&self.dir().join("image"), &root)?;
+        pack_programs(&root, programs, directories, &archive)?;
         for host in self.nodes() {
             self.docker(&host, &["import", &archive.to_string_lossy(), name])?;
         }
         Ok(name.to_owned())
+    }
+
+    /// A layer with programs of this machine and what they need, at the paths that they have here.
+    ///
+    /// # Errors
+    /// A program or directory is missing.
+    pub fn layer_of_programs(
+        &self,
+        programs: &[&Path],
+        directories: &[PathBuf],
+    ) -> Result<Vec<u8>> {
+        let archive = self.dir().join("layer.tar");
+        pack_programs(&self.dir().join("layer"), programs, directories, &archive)?;
+        Ok(fs::read(archive)?)
     }
 
     /// The one layer of a stand-in for the public image `nginx`, made of Debian's nginx.
@@ -150,6 +153,27 @@ impl Lab {
         pack(&root, &archive)?;
         Ok(fs::read(archive)?)
     }
+}
+
+fn copy_tree(from: &Path, to: &Path) -> Result<()> {
+    fs::create_dir_all(to.parent().context("a directory lies in another")?)?;
+    checked("cp", &Command::new("cp").arg("--archive").args([from, to]).output()?).map(drop)
+}
+
+/// Adds programs and directories of this machine to a root, and makes its archive.
+fn pack_programs(
+    root: &Path,
+    programs: &[&Path],
+    directories: &[PathBuf],
+    archive: &Path,
+) -> Result<()> {
+    for program in programs {
+        add_program(program, root, &program.to_string_lossy())?;
+    }
+    for directory in directories {
+        copy_tree(directory, &inside(root, &directory.to_string_lossy()))?;
+    }
+    pack(root, archive)
 }
 
 /// Makes the archive of a root, whole or not at all.

@@ -2,8 +2,12 @@
 //!
 //! `SHOAL_FULL_LOAD=1` moves a database of 1 GB.
 
+use std::path::{Path, PathBuf};
+
 use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
 use shoal_tests::cluster::Cluster;
+use shoal_tests::images::{Layer, saved};
 use shoal_tests::lab::tasks::Task;
 use shoal_tests::needs_root;
 
@@ -15,32 +19,58 @@ struct Database<'a> {
     psql: String,
 }
 
+/// The programs and directories of this machine that the server needs.
+fn installation() -> Result<([PathBuf; 4], Vec<PathBuf>)> {
+    let home = crate::programs::postgres()?;
+    let [server, initdb] = ["postgres", "initdb"].map(|it| home.join("bin").join(it));
+    let shared = Path::new("/usr/share/postgresql").join(home.file_name().context("a version")?);
+    let programs = [server, initdb, "/usr/bin/setpriv".into(), "/bin/chown".into()];
+    Ok((programs, vec![home.join("lib"), shared, "/usr/share/zoneinfo".into()]))
+}
+
 impl<'a> Database<'a> {
     fn create(cluster: &'a Cluster) -> Result<Self> {
-        let home = crate::programs::postgres()?;
-        let [server, initdb, psql] =
-            ["postgres", "initdb", "psql"].map(|it| home.join("bin").join(it));
-        let programs = [&*server, &initdb, &psql, "/usr/bin/setpriv".as_ref()];
-        let shared = std::path::Path::new("/usr/share/postgresql")
-            .join(home.file_name().context("a version")?);
-        let image = cluster.lab.image_of_programs(
-            &programs,
-            &[home.join("lib"), shared, "/usr/share/zoneinfo".into()],
-        )?;
-        let (server, initdb) = (server.display(), initdb.display());
+        let (programs, directories) = installation()?;
+        let programs = [0, 1, 2].map(|at| &*programs[at]);
+        let image = cluster.lab.image_of_programs(&programs, &directories)?;
+        Self::create_from(cluster, &image, "/data")
+    }
+
+    /// Uses an image whose `VOLUME` lies below the named volume, as in the well-known mistake with
+    /// the public image.
+    fn create_below_a_volume(cluster: &'a Cluster) -> Result<Self> {
+        let (programs, mut directories) = installation()?;
+        directories.extend(["/etc/passwd", "/etc/group"].map(PathBuf::from));
+        let programs = programs.each_ref().map(|it| &**it);
+        let layers = [
+            Layer::default().busybox()?.bytes(),
+            cluster.lab.layer_of_programs(&programs, &directories)?,
+        ];
+        let (image, file) = ("localhost:1/postgres:1", cluster.lab.dir().join("postgres.tar"));
+        std::fs::write(&file, saved(image, &json!({ "Volumes": { "/data/pg": {} } }), &layers))?;
+        cluster
+            .lab
+            .shoal("n1", &["image", "load", "--all-nodes", "-i", &file.to_string_lossy()])?;
+        Self::create_from(cluster, image, "/data/pg")
+    }
+
+    /// * `data` - the server's data directory.
+    fn create_from(cluster: &'a Cluster, image: &str, data: &str) -> Result<Self> {
+        let bin = crate::programs::postgres()?.join("bin").display().to_string();
         let as_user = "/usr/bin/setpriv --reuid postgres --regid postgres --clear-groups";
         // JIT would load LLVM, which the image lacks.
         let script = format!(
-            "[ -s /data/PG_VERSION ] || {{ chown postgres:postgres /data; {as_user} {initdb} -D \
-             /data --no-sync --auth trust --locale C; }}; exec {as_user} {server} -D /data -c \
-             listen_addresses='*' -c unix_socket_directories= -c max_wal_size=64MB -c jit=off"
+            "[ -s {data}/PG_VERSION ] || {{ chown postgres:postgres {data}; {as_user} {bin}/initdb \
+             -D {data} --no-sync --auth trust --locale C; }}; exec {as_user} {bin}/postgres -D \
+             {data} -c listen_addresses='*' -c unix_socket_directories= -c max_wal_size=64MB -c \
+             jit=off"
         );
         let create = "service create -d --name db --mount src=data,dst=/data --publish 5432:5432 \
-                      --stop-signal SIGINT --restart-delay 200ms";
+                      --stop-signal SIGINT --restart-delay 200ms --no-resolve-image";
         let create: Vec<_> =
-            create.split_whitespace().chain([&*image, "sh", "-c", &script]).collect();
+            create.split_whitespace().chain([image, "sh", "-c", &script]).collect();
         cluster.lab.shoal("n1", &create)?;
-        Ok(Self { cluster, psql: psql.display().to_string() })
+        Ok(Self { cluster, psql: format!("{bin}/psql") })
     }
 
     fn task(&self) -> Result<Task> {
@@ -158,4 +188,68 @@ fn postgres_has_one_server_and_loses_no_row_in_a_start_first_update() {
     let rows = cluster.wait("PostgreSQL to start", 60, || db.query("SELECT count(*) FROM orders"));
     let rows: usize = rows.trim().parse().unwrap();
     assert!(acknowledged > 0 && rows >= acknowledged, "{rows} of {acknowledged} rows");
+}
+
+#[test]
+fn postgres_loses_no_row_through_a_constraint_a_scale_a_restore_a_new_engine_and_a_node_removal() {
+    needs_root!();
+    let cluster = Cluster::up_with("dt", 1, 2);
+    let lab = &cluster.lab;
+    cluster.script("n1", &[], "shoal node update --availability drain n1");
+    cluster.script("n1", &[], "shoal node update --availability pause n3");
+    let db = cluster.must(Database::create_below_a_volume(&cluster));
+    cluster.wait("PostgreSQL to start", 90, || db.query("CREATE TABLE orders (filler text)"));
+    // Each step runs its script, finds every earlier row on this host, and adds a row.
+    let mut rows = 0;
+    let mut step = |host: &str, script: &str| {
+        cluster.script("n1", &[], script);
+        let found = cluster.wait("one server", 60, || {
+            ensure!(lab.tasks().len() == 1, "{:?}", lab.tasks());
+            db.query("SELECT count(*) FROM orders")
+        });
+        assert_eq!((found.trim(), &*cluster.must(db.task()).host), (&*rows.to_string(), host));
+        cluster.must(db.query("INSERT INTO orders VALUES ('row')"));
+        rows += 1;
+    };
+    let replace = "shoal service update -q --update-monitor 0s --force db";
+    step("n2", "shoal node update --availability active n3");
+    step("n2", replace);
+    step(
+        "n2",
+        "for client in shoal /usr/bin/docker; do
+            fails 'volume move data' $client service update -d --constraint-add node.hostname==n3 db
+        done",
+    );
+    step(
+        "n2",
+        "shoal service scale -d db=2
+        soon prints 2/2 shoal service ls
+        prints 'db.1 keeps running' shoal node update --availability drain n2
+        shoal node update --availability active n2
+        shoal service scale -d db=1",
+    );
+
+    step("n3", "shoal backup --key-file key backup; shoal volume move --replace data n3");
+    cluster.must(lab.kill("n1"));
+    std::fs::rename(lab.state_dir("n1"), lab.host_dir("n1").join("lost")).unwrap();
+    cluster.must(lab.start("n1"));
+    step(
+        "n3",
+        "shoal restore --key-file key backup; shoal init --force-new-cluster
+        soon fails 'is newer on node n3 than on node n2' shoal doctor
+        soon prints 'move --use-existing data n3' shoal service ps --no-trunc db
+        soon shoal volume move --use-existing data n3",
+    );
+
+    cluster.must(lab.start_engine("n3", &["--live-restore"]));
+    for settings in [&[][..], &[("SHOAL_RUNTIME", "docker")]] {
+        cluster.must(lab.kill("n3").and_then(|()| lab.start_with("n3", settings)));
+        step("n3", replace);
+    }
+
+    cluster.must(lab.cut("n3"));
+    let remove = "soon prints Down shoal node ls; fails 'volume abandon data' shoal node rm n3";
+    cluster.script("n1", &[], remove);
+    cluster.must(lab.heal("n3"));
+    step("n3", &format!("soon eval '! prints Down shoal node ls'; {replace}"));
 }

@@ -112,6 +112,12 @@ fn a_volume_is_copied_from_the_native_runtime_to_an_engine_and_back() {
 }
 
 #[test]
+fn a_container_waits_for_its_own_copy_until_a_user_chooses_another() {
+    needs_root!();
+    crate::volume_copies::check(&cluster("dc", 3, 3), IMAGE);
+}
+
+#[test]
 fn the_engines_volumes_and_devices_are_checked_and_managed_like_the_nodes_own() {
     needs_root!();
     crate::volumes::check(&cluster("dv", 2, 2), IMAGE);

@@ -48,4 +48,5 @@ mod trace;
 mod underlays;
 mod update;
 mod volume_archives;
+mod volume_copies;
 mod volumes;

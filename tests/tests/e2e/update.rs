@@ -332,7 +332,7 @@ fn no_request_fails_while_host_after_host_is_upgraded_from_a_former_release() {
 }
 
 #[test]
-fn the_volumes_of_a_former_release_are_learned_and_it_cannot_open_the_new_state() {
+fn the_volumes_of_a_former_release_are_stamped_and_it_cannot_open_the_new_state() {
     needs_root!();
     let Some(former) = former_release() else { return };
     let mut cluster = Cluster::hosts("uv", 3);
@@ -347,21 +347,22 @@ fn the_volumes_of_a_former_release_are_learned_and_it_cannot_open_the_new_state(
 
     cluster.lab.run_binary(new);
     restart_daemons(&cluster);
-    cluster.wait("the database to be bound", 30, || {
-        let listed = cluster.lab.shoal("n1", &["volume", "ls"])?;
-        ensure!(listed.contains("bound to db"), "{listed}");
-        Ok(())
-    });
-    assert!(cluster.shoal(&["service", "inspect", "db"]).contains("RescheduleAfter"));
+    let stamp = cluster.lab.state_dir(&db[0].host).join("volumes/data/shoal-stamp.json");
+    cluster.wait("the database's volume to be stamped", 30, || Ok(std::fs::metadata(&stamp)?));
+    assert!(cluster.shoal(&["volume", "ls"]).contains("bound to db"));
+    assert!(!cluster.shoal(&["service", "inspect", "db"]).contains("RescheduleAfter"));
     assert_eq!(cluster.shells("again", &mount)[0].host, db[0].host, "it is the fullest node");
     assert_eq!(tasks_of(&cluster, "db"), db);
+    let replace = "shoal task exec db.1 touch /mnt/rows; shoal task restart db.1
+        shoal task exec db.1 test -e /mnt/rows";
+    cluster.script("n1", &[], replace);
 
     cluster.must(cluster.lab.kill("n1"));
     cluster.lab.run_binary(former);
     let _ = cluster.lab.start("n1");
     cluster.wait("the former release to refuse the state", 30, || {
         let log = cluster.lab.log_tail("n1");
-        ensure!(log.contains("is of version 5"), "{log}");
+        ensure!(log.contains("is of version 6"), "{log}");
         Ok(())
     });
 }

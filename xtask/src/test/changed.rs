@@ -82,6 +82,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ),
     ("update", &["orchestrator/", "mesh/routing/", "agent/src/task"]),
     ("volume_archives", &["volume"]),
+    ("volume_copies", &["volume", "stamp", "task/copies"]),
     ("volumes", &["volume", "device"]),
 ];
 const DATA_PLANE: &[&str] = &["ebpf/", "mesh/routing/", "userspace/dataplane/"];
