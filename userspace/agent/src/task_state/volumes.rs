@@ -154,8 +154,7 @@ mod tests {
     #[tokio::test]
     async fn a_bound_volume_gets_no_second_writer_whatever_the_managers_say() {
         let volumes = Volumes::default();
-        let runs =
-            DesiredTask { state: DesiredState::Run, grace: Duration::ZERO, attachments: None };
+        let runs = DesiredTask { state: DesiredState::Run, ..DesiredTask::of(&Task::default()) };
         let (desired, of_old) = watch::channel(runs.clone());
         let (_desired, of_new) = watch::channel(runs);
         let bound =
