@@ -25,9 +25,11 @@ enum Availability {
     Available,
     /// It runs, and is available from this instant on.
     Young(Timestamp),
+    /// Its node has not been heard of lately, so it may or may not run.
+    NodeSilent,
     NotReady,
     NotRunning,
-    NodeSilent,
+    NodeDown,
     Stopped,
     Exited,
 }
@@ -38,12 +40,14 @@ impl Availability {
         let steady_at = Timestamp(task.running_at_ns) + STEADY;
         if !is_wanted(task) {
             Self::Exited
-        } else if node.is_some_and(|node| node.state() != NodeState::Ready) {
-            Self::NodeSilent
+        } else if node.is_some_and(|node| node.state() == NodeState::Down) {
+            Self::NodeDown
         } else if task.is_not_ready() {
             Self::NotReady
         } else if task.state() != TaskState::Running || task.displaced || node.is_none() {
             Self::NotRunning
+        } else if node.is_some_and(|node| node.state() != NodeState::Ready) {
+            Self::NodeSilent
         } else if steady_at > draft.now() && !task.by_update {
             // An update watches its own tasks, as its config says.
             Self::Young(steady_at)
@@ -54,7 +58,7 @@ impl Availability {
 
     /// Whether stopping the member takes something from its service.
     fn serves(self) -> bool {
-        matches!(self, Self::Available | Self::Young(_))
+        matches!(self, Self::Available | Self::Young(_) | Self::NodeSilent)
     }
 
     fn words(self) -> &'static str {
@@ -63,7 +67,7 @@ impl Availability {
             Self::Young(_) => "just started",
             Self::NotReady => "not ready",
             Self::NotRunning => "not running",
-            Self::NodeSilent => "its node is not Ready",
+            Self::NodeSilent | Self::NodeDown => "its node is not Ready",
             Self::Stopped => "stopped",
             Self::Exited => "exited",
         }
@@ -100,6 +104,11 @@ impl Unavailable {
     /// The slots whose task can be replaced at no cost.
     pub(crate) fn out_of_service(&self) -> impl Iterator<Item = u64> {
         self.slots.iter().filter(|(_, it)| !it.serves()).map(|(slot, _)| *slot)
+    }
+
+    /// Whether they all merely have not run for long enough.
+    pub(crate) fn are_all_young(&self) -> bool {
+        self.slots.values().all(|it| matches!(it, Availability::Young(_)))
     }
 
     /// Whether a slot's task may stop, if `most` members may be unavailable.

@@ -20,18 +20,19 @@ struct Database<'a> {
 }
 
 /// The programs and directories of this machine that the server needs.
-fn installation() -> Result<([PathBuf; 4], Vec<PathBuf>)> {
+fn installation() -> Result<([PathBuf; 5], Vec<PathBuf>)> {
     let home = crate::programs::postgres()?;
-    let [server, initdb] = ["postgres", "initdb"].map(|it| home.join("bin").join(it));
+    let [server, initdb, psql] = ["postgres", "initdb", "psql"].map(|it| home.join("bin").join(it));
     let shared = Path::new("/usr/share/postgresql").join(home.file_name().context("a version")?);
-    let programs = [server, initdb, "/usr/bin/setpriv".into(), "/bin/chown".into()];
+    let programs = [server, initdb, psql, "/usr/bin/setpriv".into(), "/bin/chown".into()];
     Ok((programs, vec![home.join("lib"), shared, "/usr/share/zoneinfo".into()]))
 }
 
 impl<'a> Database<'a> {
     fn create(cluster: &'a Cluster) -> Result<Self> {
         let (programs, directories) = installation()?;
-        let programs = [0, 1, 2].map(|at| &*programs[at]);
+        // That image has the `chown` of busybox.
+        let programs = [0, 1, 2, 3].map(|at| &*programs[at]);
         let image = cluster.lab.image_of_programs(&programs, &directories)?;
         Self::create_from(cluster, &image, "/data")
     }

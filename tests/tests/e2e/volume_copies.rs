@@ -47,7 +47,8 @@ shoal task exec db.1 touch /var/opt/rows
 /// A stack whose next deployment would part the task from its data.
 const STACK: &str = r#"
 stack() {
-    echo "services: {db: {image: '$IMAGE', command: sleep 1d, stop_grace_period: 0s,
+    echo "version: '3.8'
+services: {db: {image: '$IMAGE', command: sleep 1d, stop_grace_period: 0s,
         volumes: ['$1:/var/opt'], deploy: {placement: {constraints: [node.hostname==$2]}}}}
 volumes: {$1: {}}" >stack.yml
 }

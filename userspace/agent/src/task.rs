@@ -85,6 +85,8 @@ pub(crate) struct TaskLoop {
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) volumes: Volumes,
     pub(crate) runtimes: Runtimes,
+    /// It had ended before this daemon started.
+    pub(crate) had_ended: bool,
     /// From before the command's start to its end.
     pub(crate) volume_guard: Option<VolumeGuard>,
     pub(crate) shutdown: ShutdownSignal,

@@ -211,9 +211,10 @@ impl Worker {
         let (volumes, shutdown) = (self.volumes.clone(), self.shutdown.clone());
         let (name_server, peers) = (self.name_server.clone(), self.peers.clone());
         let runtimes = self.runtimes.clone();
-        let take_over = move |status| TaskLoop {
+        let take_over = move |status: TaskStatus| TaskLoop {
             task: task.clone(),
             refusal: refusal.clone(),
+            had_ended: status.state().is_terminal(),
             status,
             desired: wanted.clone(),
             executor: Arc::clone(&executor),

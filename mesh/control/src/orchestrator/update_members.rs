@@ -37,7 +37,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
         self.slots.awaits_members = unavailable.is_some();
         let awaited_members = match unavailable {
             // Those that have just started hold it up for seconds, which is not worth a word.
-            Some(it) if it.out_of_service().next().is_none() => return,
+            Some(it) if it.are_all_young() => return,
             Some(it) => it.to_string(),
             None => String::new(),
         };

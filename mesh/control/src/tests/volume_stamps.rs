@@ -3,14 +3,17 @@
 use std::time::Duration;
 
 use shoal_api::update_volume_location_request::Action;
+use shoal_api::write::Write;
 use shoal_api::{
-    ExistingCopy, ExpectedCopy, JoinRequest, NodeAvailability, ResetVolume, TaskState,
-    VolumeReport, VolumeStamp,
+    Batch, Change, Cluster, ExistingCopy, ExpectedCopy, JoinRequest, NodeAvailability, ResetVolume,
+    SlotAction, TaskState, UpdateSlotRequest, VolumeBinding, VolumeLocation, VolumeReport,
+    VolumeStamp,
 };
 
 use super::Bed;
+use super::replicated::change_leader;
 use super::silence::with_volume;
-use super::volumes::{database, local};
+use super::volumes::{constrain, database, local};
 use crate::{Input, VolumeRefusal, stamp_orders};
 
 impl Bed {
@@ -34,7 +37,16 @@ impl Bed {
         self.act(nodes[0], Action::CommitMove(id)).unwrap();
     }
 
+    /// Changes the store as no leader of this release would.
+    fn put(&mut self, change: Change) {
+        let batch = Batch { changes: vec![change], now_ns: self.now.nanos(), ..Batch::default() };
+        self.store.apply(self.store.index() + 1, &batch).unwrap();
+        change_leader(self);
+    }
+
     fn force_new(&mut self) {
+        let cluster = Cluster::clone(self.store.cluster().unwrap());
+        self.put(Cluster { recovery_pem: "PEM".into(), ..cluster }.put());
         let manager = self.store.node("n1").unwrap().clone();
         let node = JoinRequest {
             node_id: manager.id.clone(),
@@ -170,4 +182,63 @@ fn an_upgrade_from_0_3_stamps_running_volumes_and_removes_only_the_implied_wait(
     bed.control.lost();
     bed.pass(Duration::from_millis(100));
     assert!(wait(&bed, "db").is_some(), "it is removed only once");
+}
+
+#[test]
+fn a_worker_that_once_had_a_volume_cannot_claim_a_newer_copy_either() {
+    let mut bed = database();
+    let first = bed.expected().stamp.unwrap();
+    bed.switch(["n3", "n2"], ExistingCopy::Refuse);
+    bed.converge("db");
+    bed.list_volumes("n3", stamped(VolumeStamp { generation: 3, ..first }));
+    bed.end_task(TaskState::Failed);
+    assert_eq!(bed.nodes_of("db"), ["n2"]);
+}
+
+#[test]
+fn a_foreign_volume_of_the_same_name_does_not_hold_up_a_service_on_another_node() {
+    let mut bed = Bed::upgraded(3);
+    let invented = VolumeStamp { identity: "guess".into(), generation: 1, outdated: false };
+    bed.list_volumes("n1", local(&["data"]));
+    bed.list_volumes("n2", stamped(invented));
+    let mut db = with_volume("db", 1);
+    constrain(&mut db, &["node.id==n3"]);
+    bed.deploy(db);
+    assert_eq!(bed.nodes_of("db"), ["n3"]);
+}
+
+#[test]
+fn other_replicas_do_not_wait_for_the_node_of_a_stopped_slot() {
+    let mut bed = database();
+    bed.scale(2);
+    bed.set_availability("n3", NodeAvailability::Pause);
+    let (service_id, action) = (bed.service("db").id, SlotAction::Stop.into());
+    let stop = UpdateSlotRequest { service_id, slot: 1, action, force: false };
+    bed.write(Write::UpdateSlot(stop)).unwrap();
+    bed.scale(4);
+    let nodes = bed.nodes_of("db");
+    assert!(nodes.len() == 3 && !nodes.contains(&String::new()), "{nodes:?}");
+}
+
+#[test]
+fn an_upgrade_binds_the_replica_that_runs_on_the_first_copy_or_none() {
+    for (has_heir, expected) in [(true, vec![1]), (false, vec![])] {
+        let mut bed = Bed::upgraded(3);
+        bed.open_at_level("n1", 5);
+        let cluster = Cluster::clone(bed.store.cluster().unwrap());
+        bed.put(Cluster { implied_waits_removed: false, ..cluster }.put());
+        bed.deploy(with_volume("db", 2));
+        let (tasks, nodes) = (bed.wanted("db"), bed.nodes_of("db"));
+        let idle = ["n1", "n2", "n3"].into_iter().find(|it| !nodes.contains(&(*it).to_owned()));
+        let node = if has_heir { &nodes[0] } else { idle.unwrap() };
+        bed.list_volumes(node, local(&["data"]));
+        let copy = VolumeLocation::clone(bed.store.copy_on("data", node).unwrap());
+        let left =
+            VolumeBinding { service: "db".into(), slot: 2, confirmed: true, ..<_>::default() };
+        bed.put(VolumeLocation { bindings: vec![left], ..copy }.put());
+        bed.pass(Duration::from_millis(100));
+        let bindings = &bed.store.copy_on("data", node).unwrap().bindings;
+        assert_eq!(Vec::from_iter(bindings.iter().map(|it| it.slot)), expected);
+        assert_eq!(bed.wanted("db"), tasks);
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use shoal_api::local_volume::MountedVolume;
 use shoal_api::{MountType, Node, Service, ServiceSpec, VolumeLocation, VolumeState};
 
-use super::home::{copies_for, has_data, has_slot_volumes};
+use super::home::{copies_for, has_data, has_slot_volumes, is_of_cluster};
 use super::location::{bound_services, hostnames, meets_constraints, own_copy, volumes_of_slot};
 use crate::store::Store;
 use crate::volume_refusal::VolumeRefusal;
@@ -77,8 +77,12 @@ fn conflict(store: &Store, service: &Service, volume: &MountedVolume) -> Option<
     usable.retain(|copy| !is_excluded(copy));
     match &usable[..] {
         [] => {
-            let node = hostnames(store, copies.into_iter());
-            Some(VolumeRefusal::Excluded { service: of, volume: name, node })
+            let node = hostnames(store, copies.into_iter().filter(|it| is_of_cluster(store, it)));
+            (!node.is_empty()).then_some(VolumeRefusal::Excluded {
+                service: of,
+                volume: name,
+                node,
+            })
         }
         several @ [first, _, ..] if !first.remote => {
             let nodes = hostnames(store, several.iter().copied());

@@ -19,7 +19,7 @@ use shoal_api::{Node, Service, Task, TaskState, VolumeLocation, VolumeState};
 
 use super::location::{
     bound_services, describe, fault, hostname, is_learning, meets_constraints, own_copy,
-    volumes_of, volumes_of_slot,
+    volumes_of, volumes_of_slot, was_recovered,
 };
 use crate::id::Id;
 use crate::orchestrator::is_wanted;
@@ -173,7 +173,11 @@ pub(super) fn copies_for<'s>(
         } else if fault(store, copy).is_some() {
             continue;
         } else if is_excluded() {
-            if is_stamped && copy.bindings.is_empty() { Rank::Excluded } else { continue }
+            if is_of_cluster(store, copy) && copy.bindings.is_empty() {
+                Rank::Excluded
+            } else {
+                continue;
+            }
         } else if !copy.bindings.is_empty() {
             Rank::OfRemovedService
         } else if is_stamped {
@@ -192,6 +196,13 @@ pub(super) fn copies_for<'s>(
         ranked.retain(|(_, copy)| store.node(&copy.node_id).is_some_and(fits));
     }
     ranked.into_iter().map(|(_, copy)| copy).collect()
+}
+
+/// Whether a copy is known to be a service's data, and not merely a volume of the same name.
+pub(super) fn is_of_cluster(store: &Store, copy: &VolumeLocation) -> bool {
+    !copy.bindings.is_empty()
+        || copy.stamp.is_some()
+        || copy.found.is_some() && was_recovered(store)
 }
 
 /// Whether a task may have written to a copy.

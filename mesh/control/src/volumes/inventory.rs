@@ -12,7 +12,9 @@ use shoal_api::time::Timestamp;
 use shoal_api::{Cluster, Kind, VolumeLocation, VolumeReport, VolumeStamp, VolumeState};
 
 use super::home::has_data;
-use super::location::{bound_services, displace, edit, is_enabled, knows_locations, upsert, users};
+use super::location::{
+    bound_services, displace, edit, is_enabled, knows_locations, upsert, users, was_recovered,
+};
 use super::stamps;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
@@ -174,14 +176,15 @@ impl Report {
             }
             let known = draft.copy_on(name, node).cloned();
             let is_needed = known.iter().any(|it| bound_services(draft, it).next().is_some());
-            let has_stamps = stamps::are_enabled(draft);
+            let found = match listed {
+                Listed::Local(found) => found.clone().filter(|it| is_credible(draft, name, it)),
+                Listed::Remote => None,
+            };
             let mut is_void = false;
             upsert(draft, (name, node), VolumeState::Current, |copy| {
                 (copy.reported, copy.remote) = (true, matches!(listed, Listed::Remote));
                 match listed {
-                    Listed::Local(found) => {
-                        is_void = note_stamp(copy, found.clone().filter(|_| has_stamps), is_needed);
-                    }
+                    Listed::Local(_) => is_void = note_stamp(copy, found, is_needed),
                     Listed::Remote => {
                         (copy.stamp, copy.found, copy.adopts) = (None, None, false);
                         note_stamp(copy, None, is_needed);
@@ -195,6 +198,15 @@ impl Report {
         }
         true
     }
+}
+
+/// Whether a reported stamp is stored. A node that once had a volume knows its identity, but only a
+/// recovery explains a later generation than the managers have given out.
+fn is_credible(store: &Store, name: &str, found: &VolumeStamp) -> bool {
+    let issued = store.copies_of(name).filter_map(|copy| copy.stamp.as_ref());
+    let latest = issued.filter(|it| it.identity == found.identity).map(|it| it.generation).max();
+    stamps::are_enabled(store)
+        && (latest.is_none_or(|latest| found.generation <= latest) || was_recovered(store))
 }
 
 /// Follows what a node has found on its disk. Returns whether a permission to create the copy is

@@ -32,6 +32,11 @@ pub(super) fn is_learning(store: &Store) -> bool {
     store.cluster().is_some_and(|cluster| cluster.learns_volumes)
 }
 
+/// Whether the store may ever have gone back in time. Otherwise it knows every stamp that counts.
+pub(super) fn was_recovered(store: &Store) -> bool {
+    store.cluster().is_some_and(|cluster| !cluster.recovery_pem.is_empty())
+}
+
 /// Changes a node's copy of a volume, and returns its id.
 ///
 /// * `initial` - its state, if the cluster does not know of it yet.
@@ -82,20 +87,26 @@ pub(super) fn volumes_of_slot(service: &Service, slot: u64) -> Vec<MountedVolume
 }
 
 /// The volumes that a task mounts. When a service grows, one slot keeps the copy that it is bound
-/// to; if that slot is empty, the next task to be assigned takes it.
+/// to. If that slot has been scaled away, the first slot takes the copy with its next task.
 pub(super) fn volumes_of(store: &Store, service: &Service, task: &Task) -> Vec<MountedVolume> {
     let mut volumes = task.local_volumes(service);
     if service.mode() != ServiceMode::Replicated {
         return volumes;
     }
-    let is_empty = |slot| !store.tasks_of_slot(&service.id, slot).any(|it| is_wanted(it));
-    let holds = |slot| slot == task.slot || task.state() <= TaskState::Assigned && is_empty(slot);
+    let inherits = task.slot == 1 && task.state() <= TaskState::Assigned;
+    let holds = |slot| slot == task.slot || inherits && !has_slot(store, service, slot);
     for volume in volumes.iter_mut().filter(|it| !it.is_exclusive) {
         let mut bindings =
             store.bound_copies(&volume.name).filter_map(|it| it.binding(service.name()));
         volume.is_exclusive = bindings.any(|binding| holds(binding.slot));
     }
     volumes
+}
+
+/// Whether a slot belongs to a service, even if it is stopped or its task has finished.
+pub(super) fn has_slot(store: &Store, service: &Service, slot: u64) -> bool {
+    service.is_slot_stopped(slot)
+        || store.tasks_of_slot(&service.id, slot).any(|it| it.desired_state() < TaskState::Remove)
 }
 
 /// The copy of a volume that a service is bound to.

@@ -154,6 +154,11 @@ fn begin(
         }
         check_release(source)?;
         check_release(&target)?;
+        // An older node would neither check the copy, nor show a task all of its files.
+        if stamps::are_known_to(draft, &source.id) && !stamps::are_known_to(draft, &target.id) {
+            let (feature, node) = ("this move", target.hostname().to_owned());
+            return Err(Refusal::OldNode { feature, node });
+        }
     }
     check_available(&target)?;
     let group = mounted_together(draft, copy)?;

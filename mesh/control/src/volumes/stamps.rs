@@ -1,7 +1,7 @@
 //! Gives copies their stamps, and tells each task which stamp to expect.
 //!
-//! A node mounts only the copy that a task's assignment names. So whether a task gets the right data
-//! is decided here, and does not depend on where the scheduler has put it.
+//! A node mounts only the copy that a task's assignment names. So whether a task gets the right
+//! data is decided here, and does not depend on where the scheduler has put it.
 
 use shoal_api::features::Feature;
 use shoal_api::id::IdSource;

@@ -44,7 +44,8 @@ pub(crate) fn service_warnings(
             warnings.extend(match (was_exclusive, volume.is_exclusive) {
                 (Some(true), false) if is_bound => Some(format!(
                     "its replicas do not share volume {name} across nodes: one stays with the \
-                     data, and those that are not on {holders} start with an empty copy"
+                     data, others on {holders} write to the same files, and the rest start with \
+                     an empty copy"
                 )),
                 (Some(false), true) if !is_bound && !holders.is_empty() => Some(format!(
                     "volume {name} has a copy on each of {holders}, and the remaining task keeps \
@@ -70,7 +71,7 @@ fn placement_warning(
         return match copies.len() {
             0 if holders.is_empty() => None,
             0 => Some(format!(
-                "its constraints exclude {holders}, where other services have volume {name}, so \
+                "its constraints exclude {holders}, where something else has a volume {name}, so \
                  its task gets a copy of its own"
             )),
             _ => Some(format!(

@@ -6,8 +6,8 @@ use std::time::Duration;
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    Batch, CreateNetworkRequest, JoinRequest, JoinTokens, NetworkSpec, Node, NodeAvailability,
-    NodeState, RootCa, SigningCa, UpdateNodeRequest, Write, token, write,
+    Batch, Cluster, CreateNetworkRequest, JoinRequest, JoinTokens, NetworkSpec, Node,
+    NodeAvailability, NodeState, RootCa, SigningCa, UpdateNodeRequest, Write, token, write,
 };
 use shoal_control::{Control, Founding, Input, Refusal, Step, Store, stamp_orders};
 
@@ -459,7 +459,12 @@ impl World {
     /// All managers are lost, and one starts from a backup.
     pub fn restore(&mut self, backup: &Store) {
         self.seen.restored += 1;
-        (self.store, self.follower) = (backup.clone(), backup.clone());
+        self.store = backup.clone();
+        let cluster = Cluster::clone(backup.cluster().expect("it was founded"));
+        let changes = vec![Cluster { recovery_pem: "PEM".into(), ..cluster }.put()];
+        let batch = Batch { changes, now_ns: self.now.nanos(), ..Batch::default() };
+        self.store.apply(backup.index() + 1, &batch).expect("it is of this store");
+        self.follower = self.store.clone();
         self.client = volumes::Client::default();
         self.memory.data.restored(backup);
         self.agents.iter_mut().for_each(Agent::start_over);

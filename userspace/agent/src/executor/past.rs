@@ -28,11 +28,15 @@ pub fn of_tasks(state_dir: &Path) -> Option<Runtime> {
     begun.max_by_key(|(created_at_ns, _)| *created_at_ns).map(|(_, runtime)| runtime)
 }
 
-/// The native runtime, if it has named volumes and the node has never used an engine.
+/// The only runtime that can have named volumes of this node.
 #[must_use]
 pub fn of_volumes(state_dir: &Path) -> Option<Runtime> {
-    let has_volumes = || Store::new(state_dir).list(false).iter().any(|volume| !volume.anonymous);
-    (!Docker::was_used(state_dir) && has_volumes()).then_some(Runtime::Native)
+    let has_native = Store::new(state_dir).list(false).iter().any(|volume| !volume.anonymous);
+    match (has_native, Docker::was_used(state_dir)) {
+        (true, false) => Some(Runtime::Native),
+        (false, true) => Some(Runtime::Docker),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

@@ -36,6 +36,9 @@ pub struct Stranded {
     pub(crate) options: BTreeMap<String, String>,
     /// The place of the files below `root`.
     pub(crate) path: PathBuf,
+    /// Others than the service's tasks on this node may have written to the mount, so that files
+    /// which are at `path` stay there.
+    pub(crate) is_shared: bool,
 }
 
 /// What has become of the files.
@@ -76,8 +79,8 @@ impl Stranded {
         let directory = path_of(&parent);
         let target = directory.join(name);
         if !is_vacant(&target)? {
-            if Path::new(&self.source).is_absolute() {
-                return Ok(Outcome::Left("the host has files of its own there"));
+            if self.is_shared {
+                return Ok(Outcome::Left("the mount is shared, and has other files there"));
             }
             // Usually what the image has there, with which the named volume was filled.
             fs::rename(&target, directory.join(format!("{COVERED}{:08x}", rand::random::<u32>())))?;
@@ -153,6 +156,7 @@ mod tests {
             fs::write(&path, if path.starts_with(&data) { "written" } else { "covered" }).unwrap();
         }
         fs::set_permissions(&data, fs::Permissions::from_mode(0o700)).unwrap();
+        let is_shared = source.starts_with('/');
         let (source, root) = (source.into(), Some(mount.path().to_owned()));
         (
             [own, mount],
@@ -162,6 +166,7 @@ mod tests {
                 root,
                 path: "db/data".into(),
                 options: BTreeMap::new(),
+                is_shared,
             },
         )
     }

@@ -71,7 +71,7 @@ impl TaskLoop {
     }
 
     /// * `err` - empty when the wait is over.
-    fn report_wait(&mut self, err: String) {
+    pub(super) fn report_wait(&mut self, err: String) {
         if err == self.status.err {
             return;
         }

@@ -47,11 +47,21 @@ impl TaskLoop {
 
     /// Waits until the task that this one replaces has put its data in place.
     pub(super) async fn predecessor_settled(&mut self) {
-        while self.volumes.former(&self.task).is_some_and(|id| !self.sinks.files.is_settled(&id))
+        let began = Instant::now();
+        while let Some(id) = self.volumes.former(&self.task)
+            && !self.sinks.files.is_settled(&id)
             && self.desired.borrow().state < DesiredState::Stop
         {
+            if began.elapsed() > LOOKUP_TIMEOUT {
+                self.report_wait(format!(
+                    "waits for the data of task {id} to be moved out of its anonymous volume: the \
+                     daemon's log has the cause; to go on without that data, export and remove \
+                     that volume with `shoal volume`"
+                ));
+            }
             sleep(RETRY.0).await;
         }
+        self.report_wait(String::new());
     }
 
     /// Moves the stranded data of a task that no longer runs; does not give up. Its successor waits
@@ -72,11 +82,19 @@ impl TaskLoop {
 
     pub(super) async fn try_rescue(&mut self) -> Result<(), RescueError> {
         if self.may_strand() && has_run(&self.status) {
-            for stranded in self.controller.stranded().await? {
+            for mut stranded in self.controller.stranded().await? {
                 let (id, source) = (self.task.id.clone(), stranded.source.clone());
-                let outcome = match self.is_superseded(&stranded)? {
-                    true => Outcome::Left("a newer task has already used the mount"),
-                    false => spawn_blocking(move || stranded.rescue(&id))
+                let tasks = self.sinks.files.load()?;
+                let objection = self.objection(&stranded, &tasks);
+                stranded.is_shared |= tasks.iter().any(|(other, status)| {
+                    other.id != id
+                        && has_run(status)
+                        && !status.state().is_terminal()
+                        && other.written_sources().contains(&source)
+                });
+                let outcome = match objection {
+                    Some(why) => Outcome::Left(why),
+                    None => spawn_blocking(move || stranded.rescue(&id))
                         .await
                         .map_err(std::io::Error::other)??,
                 };
@@ -97,8 +115,10 @@ impl TaskLoop {
         Ok(())
     }
 
-    /// Whether a newer task of the service has run on the mount, so that its data is what counts.
-    fn is_superseded(&self, stranded: &Stranded) -> std::io::Result<bool> {
+    /// Why the task's data may not be the service's latest.
+    ///
+    /// * `tasks` - all of this node.
+    fn objection(&self, stranded: &Stranded, tasks: &[(Task, TaskStatus)]) -> Option<&'static str> {
         let supersedes = |(other, status): &(Task, TaskStatus)| {
             other.service_name == self.task.service_name
                 && (other.slot == self.task.slot
@@ -106,7 +126,11 @@ impl TaskLoop {
                 && created_at_ns(other) > created_at_ns(&self.task)
                 && has_run(status)
         };
-        Ok(self.sinks.files.load()?.iter().any(supersedes))
+        if tasks.iter().any(supersedes) {
+            return Some("a newer task has already used the mount");
+        }
+        (stranded.is_shared && self.had_ended)
+            .then_some("a newer task may have used the mount on another node")
     }
 
     /// Waits until the task leaves the history. Its anonymous volumes may be evicted before that.

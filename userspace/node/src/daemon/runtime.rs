@@ -137,6 +137,7 @@ mod tests {
             ("tasks/t1/container.json", false, Runtime::Docker),
             ("tasks/t1/config.json", true, Runtime::Native),
             ("volumes/data/_data/rows", true, Runtime::Native),
+            ("starter", false, Runtime::Docker),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join(file);

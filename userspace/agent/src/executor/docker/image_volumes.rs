@@ -66,7 +66,10 @@ pub(super) async fn stranded(
                 (Some(volume.mountpoint.into()), volume.options.into_iter().collect())
             }),
         };
-        stranded.push(Stranded { files: own.mountpoint.into(), source, root, options, path });
+        let outer = shoal_api::Volume { options, ..shoal_api::Volume::default() };
+        let is_shared = mounts[mount].r#type() == shoal_api::MountType::Bind || !outer.is_local();
+        let (files, options) = (own.mountpoint.into(), outer.options);
+        stranded.push(Stranded { files, source, root, options, path, is_shared });
     }
     Ok(stranded)
 }

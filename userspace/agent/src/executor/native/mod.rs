@@ -355,11 +355,12 @@ impl Controller for NativeController {
                 continue;
             }
             let source = mounts[mount].source.clone();
-            let root = match mounts[mount].r#type() {
-                MountType::Bind => PathBuf::from(&source),
-                _ if store.describe(&source).is_none() => continue,
+            let (root, is_shared) = if mounts[mount].r#type() == MountType::Bind {
+                (PathBuf::from(&source), true)
+            } else {
+                let Some(outer) = store.describe(&source) else { continue };
                 // After a reboot, its file system is not mounted.
-                _ => store.mount(&self.task.id, mount, &mounts[mount]).await?.path,
+                (store.mount(&self.task.id, mount, &mounts[mount]).await?.path, !outer.is_local())
             };
             stranded.push(Stranded {
                 files,
@@ -367,6 +368,7 @@ impl Controller for NativeController {
                 root: Some(root),
                 path,
                 options: BTreeMap::new(),
+                is_shared,
             });
         }
         Ok(stranded)
