@@ -15,8 +15,9 @@ pub enum VolumeRefusal {
     #[error("the move of volume {volume} has timed out or was cancelled: run it again")]
     Expired { volume: String },
     #[error(
-        "volume {volume} is on node {node}, which is not Ready: recover the node, or continue \
-         without its data with `shoal volume abandon {volume}`"
+        "volume {volume} is on node {node}, which is not Ready: recover the node, switch to \
+         another node's copy with --use-existing, or continue without its data with \
+         `shoal volume abandon {volume}`"
     )]
     SourceDown { volume: String, node: String },
     #[error(
@@ -66,19 +67,26 @@ pub enum VolumeRefusal {
          continue without all of them, run `shoal volume abandon {volumes}`"
     )]
     Together { volumes: String },
+    #[error(
+        "volume {other} is mounted together with {volume}, and its copy on node {node} is \
+         outdated: first import its data there with `shoal volume import --replace --node {node} \
+         {other}`"
+    )]
+    OutdatedCompanion { volume: String, other: String, node: String },
     #[error("volume {volume} {problem}: {remedy}")]
     Faulty { volume: String, problem: String, remedy: String },
     #[error("task {task} uses volume {volume}: first run `shoal task stop {task}`")]
     Mounted { volume: String, task: String },
     #[error(
         "the constraints of service {service} exclude node {node}, which has its volume {volume}: \
-         first run `shoal volume move {volume} NODE`. To continue without the data, stop its task \
-         and run `shoal volume abandon {volume}`"
+         first run `shoal volume move {volume} NODE`. To continue without the data, stop any task \
+         that uses it and run `shoal volume abandon {volume}`"
     )]
     Excluded { service: String, volume: String, node: String },
     #[error(
         "service {service} would get a new, empty volume at {target}, where it now has volume \
-         {volume}: keep that name, or import the data under the new one. To continue without the \
+         {volume}: keep that name, import the data under the new one, or take an outdated copy of \
+         that back with `shoal volume move --use-existing`. To continue without the \
          data, stop its task and run `shoal volume abandon {volume}`"
     )]
     Renamed { service: String, volume: String, target: String },
@@ -90,7 +98,8 @@ pub enum VolumeRefusal {
     Ambiguous { service: String, volume: String, nodes: String },
     #[error(
         "service {service} is bound to volume {volume} on node {node}: first run `shoal volume \
-         move {volume} NODE`, or `shoal volume abandon {volume}` to continue without the data. \
+         move {volume} NODE` (with --use-existing if NODE has the data), or `shoal volume \
+         abandon {volume}` to continue without the data. \
          With --force, the node is removed and the service's task waits"
     )]
     NodeHasData { service: String, volume: String, node: String },

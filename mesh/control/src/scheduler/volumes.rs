@@ -170,7 +170,9 @@ fn reason(store: &Store, home: &Home, excluded: Option<(Id, Filter)>) -> Option<
         Home::On { volume, nodes } => {
             let id = excluded.map(|(node, _)| node).or_else(|| nodes.first().copied());
             let id = id.unwrap_or_default();
-            let advice = store.node(&id).map(|node| advice(node, volume)).unwrap_or_default();
+            let is_excluded = excluded.is_some_and(|(_, filter)| filter == Filter::Constraint);
+            let advice = store.node(&id).map(|node| advice(node, volume, is_excluded));
+            let advice = advice.unwrap_or_default();
             format!("waits for volume {volume} on node {}{advice}", name(&id))
         }
     };
@@ -178,15 +180,20 @@ fn reason(store: &Store, home: &Home, excluded: Option<(Id, Filter)>) -> Option<
     Some(Reason::of_volume(excluded.map_or(Filter::Volume, |(_, filter)| filter), details))
 }
 
-fn advice(node: &Node, volume: &str) -> String {
+/// * `is_excluded` - by the service's constraints.
+fn advice(node: &Node, volume: &str, is_excluded: bool) -> String {
     let moving = format!("run `shoal volume move {volume} NODE`");
     match node.availability() {
         _ if node.state() != NodeState::Ready => format!(
-            ", which is not Ready: recover it, or start without the data with `shoal volume \
+            ", which is not Ready: recover it, switch to another node's copy with `shoal volume \
+             move --use-existing {volume} NODE`, or start without the data with `shoal volume \
              abandon {volume}`"
         ),
         NodeAvailability::Drain => format!(", which is drained: activate it, or {moving}"),
         NodeAvailability::Pause => format!(", which is paused: activate it, or {moving}"),
+        NodeAvailability::Active if is_excluded => format!(
+            ", which the service's constraints exclude: change them or the node's labels, or {moving}"
+        ),
         NodeAvailability::Active => format!(": fix that node, or {moving}"),
     }
 }

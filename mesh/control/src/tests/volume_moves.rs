@@ -4,13 +4,13 @@ use shoal_api::local_volume::MOVE_LEASE;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::write::Write;
 use shoal_api::{
-    BeginVolumeMove, ExistingCopy, Mount, NodeAvailability, RestartCondition,
-    UpdateVolumeLocationRequest,
+    BeginVolumeMove, ExistingCopy, Mount, NodeAvailability, RestartCondition, ServiceMode,
+    ServiceSpec, UpdateVolumeLocationRequest,
 };
 
 use super::Bed;
 use super::silence::with_volume;
-use super::volumes::{constrain, mounts};
+use super::volumes::{constrain, local, mounts};
 use crate::{Refusal, VolumeRefusal};
 
 impl Bed {
@@ -161,4 +161,62 @@ fn the_constraint_from_before_a_move_does_not_lead_back_to_the_old_copy() {
     let refusal = bed.update("db", |spec| *spec = db).unwrap_err();
     assert!(matches!(refusal, Refusal::Volume(VolumeRefusal::Excluded { .. })), "{refusal}");
     assert_eq!(bed.nodes_of("db"), ["n2"]);
+}
+
+/// A service with these volumes.
+fn mounting(name: &str, mode: ServiceMode, volumes: &[&str]) -> ServiceSpec {
+    let mut spec = with_volume(name, 1);
+    spec.set_mode(mode);
+    let model = mounts(&mut spec).remove(0);
+    let mount =
+        |it: &&str| Mount { source: (*it).into(), target: format!("/{it}"), ..model.clone() };
+    *mounts(&mut spec) = volumes.iter().map(mount).collect();
+    spec
+}
+
+#[test]
+fn a_switch_takes_no_outdated_copy_that_the_user_has_not_named() {
+    for mode in [ServiceMode::ReplicatedJob, ServiceMode::Replicated] {
+        let mut bed = Bed::with_database(with_volume("db", 1));
+        bed.deploy(mounting("both", mode, &["data", "more"]));
+        bed.deploy(mounting("second", ServiceMode::Replicated, &["more"]));
+        bed.list_volumes("n3", local(&["data", "more"]));
+        let switch = |bed: &mut Bed, nodes: [&str; 2], existing| {
+            let id = bed.begin_move(nodes, existing)?;
+            ["db", "both", "second"].into_iter().for_each(|name| bed.stop_unwanted(name));
+            bed.act(nodes[0], Action::CommitMove(id))
+        };
+        switch(&mut bed, ["n3", "n2"], ExistingCopy::Refuse).unwrap();
+        bed.act("n3", Action::Imported(true)).unwrap();
+        let switched = switch(&mut bed, ["n2", "n3"], ExistingCopy::Use);
+        let is_refused = matches!(switched, Err(VolumeRefusal::OutdatedCompanion { .. }));
+        assert_eq!((switched.is_ok(), is_refused), (mode.is_job(), !mode.is_job()), "{switched:?}");
+        assert_eq!(bed.nodes_of("second"), ["n2"]);
+    }
+}
+
+#[test]
+fn a_job_or_reader_that_cannot_reach_a_databases_volume_waits_and_gets_no_empty_one() {
+    for mode in [ServiceMode::ReplicatedJob, ServiceMode::Replicated] {
+        let mut bed = Bed::with_database(with_volume("db", 1));
+        let mut reader = mounting("reader", mode, &["data"]);
+        mounts(&mut reader)[0].read_only = !mode.is_job();
+        constrain(&mut reader, &["node.id==n1"]);
+        bed.create(reader).unwrap();
+        let err = bed.all("reader").remove(0).status.unwrap().err;
+        assert!(err.contains("on node n3, which the service's constraints exclude"), "{err}");
+    }
+}
+
+#[test]
+fn further_replicas_stay_off_an_outdated_copy() {
+    let mut bed = Bed::with_database(with_volume("db", 1));
+    bed.list_volumes("n3", bed.disk("n3"));
+    let id = bed.begin_move(["n3", "n2"], ExistingCopy::Refuse).unwrap();
+    bed.stop_unwanted("db");
+    bed.act("n3", Action::CommitMove(id)).unwrap();
+    bed.scale(4);
+    let mut nodes = bed.nodes_of("db");
+    nodes.sort();
+    assert_eq!(nodes, ["n1", "n1", "n2", "n2"]);
 }

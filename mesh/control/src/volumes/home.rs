@@ -6,8 +6,8 @@
 //! 2. copies that other services are bound to, so that a backup job finds its database;
 //! 3. any other current copy.
 //!
-//! The last two count only on nodes that meet the service's constraints. If no rule gives a node,
-//! the task creates the volume, on any node that does not have an outdated copy.
+//! If no rule gives a node, the task creates the volume, on any node that does not have an outdated
+//! copy. [`Rank`] has the details.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,8 +43,8 @@ pub(crate) enum Home {
 /// How much a copy is likely to be a service's data, in ascending order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
-    /// It was imported, or its binding was lost in a restore, and the constraints exclude its node.
-    /// The task waits rather than create another.
+    /// The constraints exclude its node, and the task waits rather than create another: it was
+    /// imported, its binding was lost in a restore, or it has what the service wants to read.
     Excluded,
     Unstamped,
     Stamped,
@@ -79,8 +79,12 @@ impl Home {
                 return Self::Nowhere(format!("waits for volume {name}, which is being moved"));
             }
             let Some(first) = copies.first() else {
-                let others = store.copies_of(&name).take_while(|_| is_exclusive);
-                let others = others.filter(|copy| copy.has_outdated_files());
+                // Under 0.3.0, one of several replicas may have made such a copy its own.
+                let is_taken = |copy: &VolumeLocation| {
+                    !is_exclusive && copy.start.as_ref().is_some_and(|start| !start.empty)
+                };
+                let others = store.copies_of(&name).take_while(|_| is_exclusive || !task.per_node);
+                let others = others.filter(|copy| copy.has_outdated_files() && !is_taken(copy));
                 outdated.extend(others.map(|copy| (Id::of(&copy.node_id), name.clone())));
                 continue;
             };
@@ -130,10 +134,16 @@ impl Home {
     pub(crate) fn advice(store: &Store, outdated: &BTreeMap<Id, String>) -> String {
         let Some((node, name)) = outdated.first_key_value() else { return String::new() };
         let node = hostname(store, node);
+        // Going back would take the current copy from the service that has it.
+        let keep = match store.bound_copies(name).next() {
+            Some(current) => format!("let it run on {}", hostname(store, &current.node_id)),
+            None => {
+                format!("use that of {node} with `shoal volume move --use-existing {name} {node}`")
+            }
+        };
         format!(
-            "waits for a node without an outdated copy of volume {name}: use that of {node} with \
-             `shoal volume move --use-existing {name} {node}`, or delete it with `shoal volume rm \
-             --force --node {node} {name}`"
+            "waits for a node without an outdated copy of volume {name}: {keep}, or delete the copy \
+             of {node} with `shoal volume rm --force --node {node} {name}`"
         )
     }
 
@@ -159,8 +169,7 @@ pub(super) fn copies_for<'s>(
     for copy in store.copies_of(name).filter(|copy| copy.is_active()) {
         let node = store.node(&copy.node_id);
         // A backup of an empty copy would succeed, so a job waits as long as its database.
-        let waits =
-            || service.mode().is_job() && bound_services(store, copy).any(|it| !it.mode().is_job());
+        let waits = || service.mode().is_job() && has_server(store, copy);
         if node.map_or_else(|| reschedule_after(service).is_some(), |it| is_lost(it)) && !waits() {
             continue;
         }
@@ -169,7 +178,11 @@ pub(super) fn copies_for<'s>(
         let rank = if own == Some(&copy.id) && (has_data(copy) || !is_excluded()) {
             Rank::Own
         } else if bound_services(store, copy).next().is_some() {
-            if is_excluded() { continue } else { Rank::Shared }
+            match is_excluded() {
+                false => Rank::Shared,
+                true if is_reader(service, name) && has_server(store, copy) => Rank::Excluded,
+                true => continue,
+            }
         } else if fault(store, copy).is_some() {
             continue;
         } else if is_excluded() {
@@ -196,6 +209,19 @@ pub(super) fn copies_for<'s>(
         ranked.retain(|(_, copy)| store.node(&copy.node_id).is_some_and(fits));
     }
     ranked.into_iter().map(|(_, copy)| copy).collect()
+}
+
+/// Whether a service that is no job is bound to a copy.
+fn has_server(store: &Store, copy: &VolumeLocation) -> bool {
+    bound_services(store, copy).any(|service| !service.mode().is_job())
+}
+
+/// Whether a service has no use for an empty copy of another service's volume: it is a job, such
+/// as a backup, or it cannot write to the volume.
+fn is_reader(service: &Service, name: &str) -> bool {
+    let containers = service.spec.iter().flat_map(|it| &it.task).flat_map(|it| &it.container);
+    let mut mounts = containers.flat_map(|container| &container.mounts);
+    service.mode().is_job() || mounts.any(|mount| mount.source == name && mount.read_only)
 }
 
 /// Whether a copy is known to be a service's data, and not merely a volume of the same name.

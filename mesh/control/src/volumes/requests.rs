@@ -111,10 +111,19 @@ fn check_release(node: &Node) -> Result<(), Refusal> {
 }
 
 /// A copy and all others that a task mounts together with it: no task could run if they parted.
-fn mounted_together(store: &Store, first: Arc<VolumeLocation>) -> Result<Copies, VolumeRefusal> {
+///
+/// * `with_jobs` - the data is kept. Otherwise a job that backs up two databases must not make one
+///   of them share the other's loss; it waits instead.
+fn mounted_together(
+    store: &Store,
+    first: Arc<VolumeLocation>,
+    with_jobs: bool,
+) -> Result<Copies, VolumeRefusal> {
     let is_mounted = |binding: &VolumeBinding, name: &str| {
-        let service = store.service_by_name(&binding.service);
-        service.is_none_or(|it| volumes_of_slot(it, binding.slot).iter().any(|it| it.name == name))
+        store.service_by_name(&binding.service).map_or(with_jobs, |service| {
+            (with_jobs || !service.mode().is_job())
+                && volumes_of_slot(service, binding.slot).iter().any(|it| it.name == name)
+        })
     };
     let share_a_task = |a: &VolumeLocation, b: &VolumeLocation| {
         a.bindings.iter().any(|it| {
@@ -161,7 +170,10 @@ fn begin(
         }
     }
     check_available(&target)?;
-    let group = mounted_together(draft, copy)?;
+    let group = mounted_together(draft, copy, copies)?;
+    if !copies {
+        check_companions(draft, &group, &target)?;
+    }
     for copy in &group {
         if let Some((task, _)) =
             users(draft, copy).first().filter(|_| state == Some(NodeState::Unknown))
@@ -188,6 +200,25 @@ fn begin(
         edit(draft, copy, |copy| copy.moving = Some(moving.clone()))
     };
     Ok(group.iter().map(begin).collect())
+}
+
+/// Checks that a switch takes no outdated copy that the user has not chosen. Who goes back to one
+/// goes back with the same services' other volumes.
+///
+/// * `group` - the volume that the user has named, and those that are mounted together with it.
+fn check_companions(store: &Store, group: &Copies, target: &Node) -> Result<(), VolumeRefusal> {
+    let Some((named, others)) = group.split_first() else { return Ok(()) };
+    let is_outdated = |copy: &VolumeLocation| {
+        store.copy_on(&copy.name, &target.id).is_some_and(|it| it.has_outdated_files())
+    };
+    let is_chosen = |copy: &VolumeLocation| {
+        let mut services = bound_services(store, copy).filter(|it| !it.mode().is_job());
+        is_outdated(named) && services.all(|it| named.binding(it.name()).is_some())
+    };
+    others.iter().find(|it| is_outdated(it) && !is_chosen(it)).map_or(Ok(()), |other| {
+        let (volume, other) = (named.name.clone(), other.name.clone());
+        Err(VolumeRefusal::OutdatedCompanion { volume, other, node: target.hostname().to_owned() })
+    })
 }
 
 /// Whether a task runs on a copy, and nothing is wrong with that.
@@ -308,7 +339,7 @@ fn abandon(
 ) -> Result<Vec<String>, VolumeRefusal> {
     // Where there is no data, nothing is left behind.
     for copy in copies.iter().filter(|copy| copy.state() != VolumeState::Missing) {
-        let group = mounted_together(draft, copy.clone())?;
+        let group = mounted_together(draft, copy.clone(), false)?;
         let is_needed = |it: &&Arc<VolumeLocation>| bound_services(draft, it).next().is_some();
         if is_needed(&copy) && group.iter().filter(is_needed).any(|it| !copies.contains(it)) {
             let volumes: Vec<_> =

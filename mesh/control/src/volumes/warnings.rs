@@ -1,13 +1,15 @@
 //! Warnings and log lines about the copies that tasks get.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use shoal_api::constraint::abridged;
 use shoal_api::{Service, ServiceSpec, VolumeLocation, VolumeState};
 
 use super::home::copies_for;
 use super::location::{
-    describe, fault, hostname, hostnames, is_available, is_enabled, own_copy, volumes_of_slot,
+    bound_services, describe, fault, hostname, hostnames, is_available, is_enabled, own_copy,
+    volumes_of_slot,
 };
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
@@ -40,16 +42,25 @@ pub(crate) fn service_warnings(
             let copies =
                 store.copies_of(name).filter(|it| it.state() == VolumeState::Current && !it.remote);
             let holders = hostnames(store, copies);
-            let is_bound = own_copy(store, now.name(), name).is_some();
+            let own = own_copy(store, now.name(), name);
+            let (is_bound, home) = (own.is_some(), hostnames(store, own.into_iter()));
+            let has_owner = |it: &&Arc<VolumeLocation>| {
+                !it.remote && bound_services(store, it).next().is_some()
+            };
+            let owned = hostnames(store, store.bound_copies(name).filter(has_owner));
             warnings.extend(match (was_exclusive, volume.is_exclusive) {
                 (Some(true), false) if is_bound => Some(format!(
                     "its replicas do not share volume {name} across nodes: one stays with the \
-                     data, others on {holders} write to the same files, and the rest start with \
-                     an empty copy"
+                     data, others on {home} write to the same files, and the rest get their \
+                     node's own copy, which is empty at first"
                 )),
                 (Some(false), true) if !is_bound && !holders.is_empty() => Some(format!(
                     "volume {name} has a copy on each of {holders}, and the remaining task keeps \
                      that of its node: `shoal volume move --use-existing` switches to another"
+                )),
+                (None, false) if !is_bound && !owned.is_empty() => Some(format!(
+                    "its replicas do not follow volume {name}, whose data is on {owned}: those on \
+                     other nodes get their node's own copy, so add a constraint for that node"
                 )),
                 (_, true) => placement_warning(store, now, name, &holders),
                 (_, false) => None,
@@ -89,8 +100,8 @@ fn placement_warning(
     let host = node.hostname();
     if !placement_fits(service, node) {
         return Some(format!(
-            "its constraints exclude {host}, but its task stays there with volume {name}, and a \
-             new one waits: change the constraints, or run `shoal volume move`"
+            "its constraints exclude {host}, which has volume {name}, so a new task \
+             waits: change the constraints, or run `shoal volume move`"
         ));
     }
     (!is_available(node)).then(|| {

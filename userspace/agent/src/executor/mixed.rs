@@ -84,8 +84,8 @@ impl Executor for Mixed {
     }
 }
 
-/// What runs a task. One that has not begun follows its data to the native runtime, which every node
-/// has. A Docker Engine is used only if it is the node's runtime.
+/// What runs a task. One that has not begun follows its data to the native runtime, which every
+/// node has. A Docker Engine is used only if it is the node's runtime.
 pub(super) fn runtime_of_task(task: &Task, state_dir: &Path, runtime: Runtime) -> Runtime {
     let is_native = |expected: &ExpectedCopy| {
         let volume = Store::new(state_dir).describe(&expected.name);

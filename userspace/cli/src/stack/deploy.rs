@@ -78,6 +78,9 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     present.compare(client, &args.stack, &stack).await?;
     images(client, &mut stack, &present, &args).await?;
     obstacles::ports(&stack, &present, args.prune.then_some(&*args.stack))?;
+    if !args.prune {
+        obstacles::renamed(&args.stack, &stack, &present)?;
+    }
     let templates = obstacles::templates(&stack);
     let mut warnings = templates.clone();
     // A deployment reports pending tasks itself.

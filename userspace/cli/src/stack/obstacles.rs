@@ -1,5 +1,5 @@
-//! What would stop a valid stack, as far as the cluster's objects tell: ports that are taken,
-//! placements that no node meets, and templates that cannot be expanded.
+//! What would stop a valid stack, as far as the cluster's objects tell: ports and volumes that
+//! are taken, placements that no node meets, and templates that cannot be expanded.
 //!
 //! What only a node knows is asked in `preflight`.
 
@@ -10,9 +10,9 @@ use shoal_api::constraint::{matching, unmet};
 use shoal_api::template::{NodeFacts, expand_file};
 use shoal_api::{
     FileKind, Node, NodeAvailability, NodeState, ResourceReservations, ServiceSpec, Task, escape,
-    single_ports, size,
+    labels, single_ports, size,
 };
-use shoal_stack::{Service, Stack};
+use shoal_stack::{IMAGE_LABEL, Service, Stack};
 
 use super::present::Present;
 
@@ -47,6 +47,42 @@ pub fn ports(stack: &Stack, present: &Present, pruned: Option<&str>) -> Result<(
                     position(stack, service, &["ports"])
                 );
             }
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a service that was renamed in the file while its old self stays, and goes on writing to
+/// their volume. Only for a deployment without `--prune`.
+///
+/// # Errors
+/// A new service runs the same command of the same image on the same volume.
+pub fn renamed(name: &str, stack: &Stack, present: &Present) -> Result<()> {
+    let writer = |spec: &ServiceSpec| {
+        let container = spec.task.as_ref()?.container.as_ref()?;
+        let volume = spec.single_writer_volume().filter(|_| !spec.mode().is_job())?.to_owned();
+        let image = spec.labels.get(IMAGE_LABEL).cloned();
+        Some((volume, image, container.command.clone(), container.args.clone()))
+    };
+    let is_left = |old: &&shoal_api::Service| {
+        old.replicas() > 0 && stack.services.iter().all(|it| it.spec.name != old.name())
+    };
+    for service in stack.services.iter().filter(|it| present.service(&it.spec.name).is_none()) {
+        let mut spec = service.spec.clone();
+        // A wrong label is the plan's to report.
+        let _ = labels::apply(&mut spec, None);
+        let Some(new) = writer(&spec) else { continue };
+        let is_twin =
+            |old: &&shoal_api::Service| old.spec.as_ref().and_then(writer).as_ref() == Some(&new);
+        if let Some(old) = present.services_of(name).filter(is_left).find(is_twin) {
+            bail!(
+                "{}: service {} would write to volume {} beside {}, which the file no longer has: \
+                 remove that service with --prune, or set the label shoal.volume-overlap=allow",
+                position(stack, service, &["volumes"]),
+                spec.name,
+                new.0,
+                old.name()
+            );
         }
     }
     Ok(())
@@ -161,6 +197,24 @@ mod tests {
         }
         let twice = format!("{}  b: {{image: a, ports: ['90:80']}}", file("a", "'90:80'"));
         assert!(check("80", &twice, None).unwrap_err().contains("in use by service 's_a'"));
+    }
+
+    #[test]
+    fn a_renamed_service_is_refused_while_its_old_self_writes_to_the_volume() {
+        let file = |name: &str, more: &str| {
+            stack(&format!(
+                "volumes: {{d: }}\nservices:\n  {name}: {{image: a, volumes: ['d:/d'], {more}}}"
+            ))
+        };
+        let spec = Some(file("old", "").services.remove(0).spec);
+        let old = shoal_api::Service { spec, ..<_>::default() };
+        let present = Present { services: vec![old], ..Present::default() };
+        let check = |name, more| renamed("s", &file(name, more), &present);
+        let refusal = check("new", "").unwrap_err().to_string();
+        assert!(refusal.contains("s_new would write to volume s_d beside s_old"), "{refusal}");
+        check("old", "").unwrap();
+        check("worker", "command: work").unwrap();
+        check("new", "deploy: {labels: {shoal.volume-overlap: allow}}").unwrap();
     }
 
     #[test]

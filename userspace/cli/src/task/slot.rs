@@ -15,7 +15,7 @@ use crate::service::Wait;
 use crate::{say, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a new task may be without a node.
+/// How long a new task may wait for a node or a volume.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The slots of all three verbs.
@@ -161,7 +161,7 @@ impl<'a> Slot<'a> {
                 (seen, since) = (now, Instant::now());
             }
             let is_stuck = task.readiness_overdue
-                || task.state() < TaskState::Assigned && since.elapsed() >= PENDING_TIMEOUT;
+                || task.state() < TaskState::Starting && since.elapsed() >= PENDING_TIMEOUT;
             match task.error() {
                 Some(why) if is_stuck => bail!("task {} cannot start: {why}", task.name()),
                 _ if runs(task) && since.elapsed() >= UPDATE_MONITOR => return Ok(()),
