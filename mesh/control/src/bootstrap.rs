@@ -160,6 +160,7 @@ pub(crate) fn force_new(
     if node.manager.as_ref().is_none_or(|manager| manager.raft_id != raft_id) {
         mark_others_missing(draft, &node.id);
     }
+    crate::volumes::withdraw_permissions(draft);
     let mut cluster = Cluster::clone(draft.cluster().unwrap_or(&cluster));
     cluster.learns_volumes = true;
     let last = cluster.last.get_or_insert_default();

@@ -80,7 +80,10 @@ impl Task {
     pub fn single_writer_volumes(&self) -> BTreeSet<String> {
         let mounts = self.spec.iter().flat_map(|spec| spec.guarded_mounts());
         let names = mounts.map(|mount| self.source_of(mount));
-        names.filter(|name| self.per_node || self.bound_volumes.contains(name)).collect()
+        let is_expected = |name: &String| self.expected_copies.iter().any(|it| it.name == *name);
+        names
+            .filter(|it| self.per_node || self.bound_volumes.contains(it) || is_expected(it))
+            .collect()
     }
 
     /// Whether its node holds it back for as long as this other task of its slot runs.

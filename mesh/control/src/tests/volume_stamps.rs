@@ -7,7 +7,7 @@ use shoal_api::write::Write;
 use shoal_api::{
     Batch, Change, Cluster, ExistingCopy, ExpectedCopy, JoinRequest, NodeAvailability, ResetVolume,
     SlotAction, TaskState, UpdateSlotRequest, VolumeBinding, VolumeLocation, VolumeReport,
-    VolumeStamp,
+    VolumeStamp, VolumeState,
 };
 
 use super::Bed;
@@ -241,4 +241,30 @@ fn an_upgrade_binds_the_replica_that_runs_on_the_first_copy_or_none() {
         assert_eq!(Vec::from_iter(bindings.iter().map(|it| it.slot)), expected);
         assert_eq!(bed.wanted("db"), tasks);
     }
+}
+
+#[test]
+fn a_permission_in_a_backup_counts_as_used() {
+    for is_there in [true, false] {
+        let mut bed = Bed::upgraded(1);
+        bed.create(with_volume("db", 1)).unwrap();
+        let disk = if is_there { bed.disk("n1") } else { local(&[]) };
+        bed.force_new();
+        bed.list_volumes("n1", disk);
+        assert!(!bed.expected().may_create);
+        let state = bed.store.copy_on("data", "n1").unwrap().state();
+        assert_eq!(state, if is_there { VolumeState::Current } else { VolumeState::Missing });
+    }
+}
+
+#[test]
+fn of_two_services_with_one_new_volume_only_one_at_a_time_may_create_it() {
+    let mut bed = Bed::upgraded(1);
+    for name in ["first", "db"] {
+        bed.create(with_volume(name, 1)).unwrap();
+        bed.pass(Duration::from_millis(100));
+    }
+    assert!(!bed.expected().may_create);
+    bed.report(&bed.live("first")[0].clone(), TaskState::Rejected);
+    assert!(bed.expected().may_create);
 }

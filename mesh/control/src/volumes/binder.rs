@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
-use shoal_api::{Service, ServiceSpec, Task, TaskState, VolumeState};
+use shoal_api::{Service, ServiceSpec, Task, TaskState, VolumeLocation, VolumeState};
 
 use super::bindings::{bind, is_in_charge, mark, use_permissions};
 use super::location::{edit, is_enabled, is_learning, is_live, own_copy, volumes_of};
@@ -98,7 +98,12 @@ impl Binder {
             Touched::Task { id, service_id }
                 if store.service(&service_id).is_some_and(|it| may_bind(it)) =>
             {
-                self.slots.extend(store.task(&id).map(|task| (service_id, task.slot)));
+                let Some(task) = store.task(&id) else { return };
+                self.slots.insert((service_id, task.slot));
+                // Its permissions may pass to, or come from, the task of another service.
+                let permitted = task.expected_copies.iter().filter(|it| it.may_create);
+                let copies = permitted.filter_map(|it| store.copy_on(&it.name, &task.node_id));
+                self.copies.extend(copies.map(|copy| Id::of(&copy.id)));
             }
             Touched::Volume(id) => drop(self.copies.insert(id)),
             _ => {}
@@ -153,7 +158,11 @@ fn may_bind(service: &Service) -> bool {
 /// * `uses_history` - without a running task, the one that ran last counts.
 fn look_at(draft: &mut Draft<'_>, service: &Service, slot: u64, uses_history: bool) {
     let tasks: Vec<_> = draft.tasks_of_slot(&service.id, slot).cloned().collect();
-    let runs = |task: &Task| task.state() == TaskState::Running && is_in_charge(task);
+    // One that was assigned among several replicas may start at any moment, and nobody checks it.
+    let runs = |task: &Task| {
+        let is_unchecked = is_live(task) && task.expected_copies.is_empty();
+        (task.state() == TaskState::Running || is_unchecked) && is_in_charge(task)
+    };
     let has_run = |task: &Task| {
         let has_ended = matches!(task.state(), TaskState::Complete | TaskState::Failed);
         (task.running_at_ns != 0 || has_ended) && task.desired_state() != TaskState::Remove
@@ -163,7 +172,7 @@ fn look_at(draft: &mut Draft<'_>, service: &Service, slot: u64, uses_history: bo
         .iter()
         .filter(counts)
         .max_by_key(|task| (runs(task), task.running_at_ns, task.version()));
-    if let Some(task) = last {
+    if let Some(task) = last.filter(|task| !is_astray(draft, service, task)) {
         for volume in volumes_of(draft, service, task).iter().filter(|it| it.is_exclusive) {
             let own = own_copy(draft, service.name(), &volume.name);
             if own.is_none_or(|copy| copy.node_id == task.node_id || copy.remote) {
@@ -185,12 +194,18 @@ fn look_at(draft: &mut Draft<'_>, service: &Service, slot: u64, uses_history: bo
     }
 }
 
-/// Whether the only task of a service has mounted another copy than the one that the service is
-/// bound to. It was one of several replicas then, which nobody checks.
+/// Whether the only task of a service may have mounted another copy than the one that the service
+/// is bound to, if only another runtime's. It was one of several replicas then, which nobody
+/// checks.
 fn is_astray(store: &Store, service: &Service, task: &Task) -> bool {
     task.local_volumes(service).iter().filter(|it| it.is_exclusive).any(|volume| {
         let own = own_copy(store, service.name(), &volume.name);
-        own.is_some_and(|copy| copy.node_id != task.node_id && !copy.remote)
+        let is_other = |copy: &VolumeLocation| {
+            let is_of_other_slot =
+                copy.binding(service.name()).is_some_and(|it| it.slot != task.slot);
+            copy.node_id != task.node_id || is_of_other_slot && copy.stamp.is_some()
+        };
+        own.is_some_and(|copy| !copy.remote && is_other(copy))
             && task.expected_copies.iter().all(|it| it.name != volume.name)
     })
 }

@@ -74,8 +74,14 @@ pub(crate) fn task_advanced(draft: &mut Draft<'_>, id: &str, before: TaskState) 
         if state == TaskState::Rejected {
             // There is no data yet, and another node may have what this one lacks.
             if !has_data(&copy) && users(draft, &copy).is_empty() {
-                edit(draft, &copy, |copy| copy.bindings.clear());
+                edit(draft, &copy, |copy| (copy.bindings, copy.stamp) = (Vec::new(), None));
             }
+        } else if state == TaskState::Failed
+            && writes_stamps
+            && !has_data(&copy)
+            && expected.is_some_and(|it| it.stamp == copy.stamp)
+        {
+            stamps::renew_permission(draft, &copy);
         } else if has_started
             && copy.state() != VolumeState::Current
             && !(writes_stamps && expected.is_some())
@@ -151,7 +157,7 @@ pub(super) fn bind(draft: &mut Draft<'_>, service: &Service, task: &Task, name: 
         left.retain(|it| {
             it.service != service.name() && followers.iter().all(|job| job.name() != it.service)
         });
-        if left.is_empty() && !copy.remote && has_data(&copy) {
+        if left.is_empty() && !copy.remote && (has_data(&copy) || copy.stamp.is_some()) {
             stamps::retire(draft, &copy);
         } else {
             edit(draft, &copy, |copy| copy.bindings = left);

@@ -269,7 +269,7 @@ fn note_stamp(copy: &mut VolumeLocation, found: Option<VolumeStamp>, is_needed: 
 fn note_absence(draft: &mut Draft<'_>, copy: &VolumeLocation) {
     // The report may be older than the task or the move that creates it.
     let may_be_newer = !copy.reported
-        && (copy.state() == VolumeState::Current
+        && (copy.state() == VolumeState::Current && copy.stamp.is_some()
             || draft.is_moving(&copy.name)
             || !users(draft, copy).is_empty());
     if !may_be_newer {

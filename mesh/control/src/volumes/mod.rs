@@ -28,6 +28,6 @@ pub use checks::check_volumes;
 pub(crate) use home::{Home, bound_slot, has_slot_volumes, reschedule_after};
 pub(crate) use inventory::Inventory;
 pub(crate) use requests::update;
-pub(crate) use stamps::name_copies;
 pub use stamps::stamp_orders;
+pub(crate) use stamps::{name_copies, withdraw_permissions};
 pub(crate) use warnings::{log_lines, service_warnings};

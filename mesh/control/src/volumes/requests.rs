@@ -92,6 +92,8 @@ pub(crate) fn update(
 
 /// Makes the files that a copy's node has now the current data.
 fn accept(copy: &mut VolumeLocation, stamp: Option<VolumeStamp>) {
+    // A report that is on its way may be older than these files.
+    copy.reported &= stamp.is_none();
     (copy.adopts, copy.stamp, copy.start) = (stamp.is_some(), stamp, None);
     copy.set_state(VolumeState::Current);
 }
@@ -157,6 +159,9 @@ fn begin(
     if target.id == copy.node_id && (copies || is_in_use(draft, &copy)) {
         return Err(VolumeRefusal::SameNode { volume, node }.into());
     }
+    if copy.bindings.is_empty() && !copies {
+        check_successor(draft, &copy)?;
+    }
     if let Some(source) = source.filter(|_| copies) {
         if source.state() != NodeState::Ready {
             return Err(VolumeRefusal::SourceDown { volume, node }.into());
@@ -218,6 +223,20 @@ fn check_companions(store: &Store, group: &Copies, target: &Node) -> Result<(), 
     others.iter().find(|it| is_outdated(it) && !is_chosen(it)).map_or(Ok(()), |other| {
         let (volume, other) = (named.name.clone(), other.name.clone());
         Err(VolumeRefusal::OutdatedCompanion { volume, other, node: target.hostname().to_owned() })
+    })
+}
+
+/// Checks that a switch from an unbound copy does not outdate one that a service is bound to.
+fn check_successor(store: &Store, copy: &VolumeLocation) -> Result<(), VolumeRefusal> {
+    let identity = |copy: &VolumeLocation| Some(copy.latest_stamp()?.identity.clone());
+    let mut bound = store.bound_copies(&copy.name);
+    bound.find(|it| identity(it).is_some() && identity(it) == identity(copy)).map_or(Ok(()), |it| {
+        let node = hostname(store, &it.node_id);
+        Err(VolumeRefusal::Faulty {
+            volume: copy.name.clone(),
+            problem: format!("is bound on node {node}"),
+            remedy: format!("use --from {node}"),
+        })
     })
 }
 

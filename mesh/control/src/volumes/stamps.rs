@@ -9,8 +9,9 @@ use shoal_api::{
     ExpectedCopy, Service, StampOrder, Task, TaskState, VolumeLocation, VolumeStamp, VolumeState,
 };
 
-use super::location::{bound_services, edit, is_learning, volumes_of};
+use super::location::{bound_services, edit, is_learning, is_live, volumes_of, was_recovered};
 use crate::draft::Draft;
+use crate::orchestrator::age_key;
 use crate::store::Store;
 
 /// A node's claim of a higher generation is not counted, so that it cannot use up the numbers.
@@ -51,17 +52,13 @@ fn outdated(stamp: Option<&VolumeStamp>) -> VolumeStamp {
 ///
 /// * `predecessor` - the stamp of the copy whose place the new one takes.
 pub(super) fn next(
-    store: &Store,
+    draft: &Draft<'_>,
     ids: &mut IdSource,
     name: &str,
     predecessor: Option<&VolumeStamp>,
 ) -> Option<VolumeStamp> {
-    let generations = store.copies_of(name).flat_map(|copy| {
-        let found = copy.found.iter().filter(|it| it.generation < GENERATION_MAX);
-        found.chain(&copy.stamp).map(|it| it.generation)
-    });
-    let generation = generations.max().unwrap_or(0).saturating_add(1);
-    are_enabled(store).then(|| VolumeStamp {
+    let generation = next_generation(draft, name);
+    are_enabled(draft).then(|| VolumeStamp {
         identity: predecessor
             .map(|it| it.identity.clone())
             .filter(|it| !it.is_empty())
@@ -71,6 +68,23 @@ pub(super) fn next(
     })
 }
 
+/// A recovered store may have forgotten generations that are on a disk, so the time is the least.
+fn next_generation(draft: &Draft<'_>, name: &str) -> u64 {
+    let least = if was_recovered(draft) { draft.now().nanos() / 1_000_000 } else { 0 };
+    let generations = draft.copies_of(name).flat_map(|copy| {
+        let found = copy.found.iter().filter(|it| it.generation < GENERATION_MAX);
+        found.chain(&copy.stamp).map(|it| it.generation)
+    });
+    generations.max().unwrap_or(0).saturating_add(1).max(least)
+}
+
+/// Replaces the permission of a task that was lost with its host. It may have been used on a disk
+/// that the host has come back without, and two copies must never have one stamp.
+pub(super) fn renew_permission(draft: &mut Draft<'_>, copy: &VolumeLocation) {
+    let generation = next_generation(draft, &copy.name);
+    edit(draft, copy, |copy| copy.stamp.iter_mut().for_each(|it| it.generation = generation));
+}
+
 /// Takes a copy out of use. Its data stays on its node, which marks it as outdated.
 pub(super) fn retire(draft: &mut Draft<'_>, copy: &VolumeLocation) -> String {
     edit(draft, copy, |copy| {
@@ -78,6 +92,17 @@ pub(super) fn retire(draft: &mut Draft<'_>, copy: &VolumeLocation) -> String {
         (copy.bindings, copy.moving, copy.adopts) = (Vec::new(), None, false);
         copy.set_state(VolumeState::Outdated);
     })
+}
+
+/// Withdraws every permission to create a copy, at a forced recovery: a backup may have one that
+/// has been used since. Such a copy is missing until its node reports the stamp.
+pub(crate) fn withdraw_permissions(draft: &mut Draft<'_>) {
+    let permitted = draft.volume_locations().filter(|copy| {
+        copy.state() == VolumeState::New && copy.stamp.is_some() && !copy.bindings.is_empty()
+    });
+    for copy in permitted.cloned().collect::<Vec<_>>() {
+        edit(draft, &copy, |copy| copy.set_state(VolumeState::Missing));
+    }
 }
 
 /// Retires the unbound copies whose place a bound one has taken.
@@ -182,6 +207,23 @@ fn expected(store: &Store, service: &Service, task: &Task, name: &str) -> Option
     Some(ExpectedCopy {
         name: name.to_owned(),
         stamp: usable.and_then(|copy| copy.stamp.clone()).filter(|it| !it.outdated),
-        may_create: usable.is_some_and(|copy| copy.state() == VolumeState::New),
+        may_create: usable
+            .is_some_and(|copy| copy.state() == VolumeState::New && is_first(store, copy, task)),
+    })
+}
+
+/// Whether no older task of another service is about to create a copy. Each might do so with
+/// another runtime.
+fn is_first(store: &Store, copy: &VolumeLocation, task: &Task) -> bool {
+    let others = copy.bindings.iter().filter(|it| it.service != task.service_name);
+    let mut tasks = others
+        .filter_map(|it| {
+            Some(store.tasks_of_slot(&store.service_by_name(&it.service)?.id, it.slot))
+        })
+        .flatten();
+    !tasks.any(|other| {
+        let expected = other.expected_copies.iter().find(|it| it.name == copy.name);
+        let is_older = age_key(other) < age_key(task);
+        is_live(other) && other.node_id == copy.node_id && expected.is_some() && is_older
     })
 }

@@ -172,6 +172,13 @@ impl Agent {
         self.runs.values_mut().for_each(|run| run.confirmed = TaskState::Assigned);
     }
 
+    /// Whether a task waits because a user has deleted its files.
+    pub fn lacks_files(&self, task_id: &str) -> bool {
+        self.runs.get(task_id).is_some_and(|run| {
+            run.state == TaskState::Preparing && self.disk.lacks_files(&run.task)
+        })
+    }
+
     /// Whether a task has this volume mounted.
     pub fn mounts(&self, volume: &str) -> bool {
         let mut runs = self.runs.values().filter(|it| it.writes() || it.state == TaskState::Ready);
@@ -313,12 +320,15 @@ impl Agent {
 
     fn put_task(
         &mut self,
-        task: Task,
+        mut task: Task,
         kept: &mut BTreeMap<String, Run>,
         now: Timestamp,
         dice: &mut Dice,
     ) {
         let known = self.runs.remove(&task.id).or_else(|| kept.remove(&task.id));
+        if let Some(run) = known.as_ref().filter(|run| run.state >= TaskState::Starting) {
+            task.expected_copies.clone_from(&run.task.expected_copies);
+        }
         let runtime = known.as_ref().map(|run| run.runtime).unwrap_or_default();
         let (state, confirmed) = known
             .map_or((TaskState::Assigned, TaskState::Assigned), |run| (run.state, run.confirmed));

@@ -66,7 +66,7 @@ pub fn check(world: &mut World) {
         let waits = world
             .store
             .tasks_of_service(&service.id)
-            .any(|task| is_wanted(task) && task.state() == TaskState::Pending);
+            .any(|task| is_wanted(task) && world.waits(task));
         let none = oracle::slots(&world.store, service).is_empty();
         assert!(done || waits || none, "{}: {:?}", service.name(), service.update_status);
         world.seen.calm += u32::from(done);

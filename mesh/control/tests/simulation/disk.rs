@@ -88,6 +88,12 @@ impl Disk {
         self.has_copies(task, runtime) && task.expected_copies.iter().all(|it| !it.may_create)
     }
 
+    /// Whether a copy that a task may not create is absent.
+    pub fn lacks_files(&self, task: &Task) -> bool {
+        let mut expected = task.expected_copies.iter().filter(|it| !it.may_create);
+        expected.any(|it| !self.volumes.contains_key(&self.place(&it.name)))
+    }
+
     fn has_copies(&self, task: &Task, runtime: Runtime) -> bool {
         task.expected_copies.iter().all(|expected| {
             let files = self.volumes.get(&(expected.name.clone(), runtime));

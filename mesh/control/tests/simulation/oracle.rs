@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shoal_api::{
     GenericResource, Node, NodeAvailability, NodeState, Placement, PortConfig, RestartCondition,
-    Service, ServiceMode, Task, TaskState, UpdateConfig, UpdateOrder, UpdateState,
+    Service, ServiceMode, Task, TaskState, UpdateConfig, UpdateOrder, UpdateState, VolumeState,
     generic_resource,
 };
 use shoal_control::Store;
@@ -252,9 +252,12 @@ pub fn is_bound(task: &Task) -> bool {
     !task.displaced && task.bound_volumes.iter().any(|name| volumes(task).contains(name))
 }
 
-/// Whether a task would find a volume that it needs only on other nodes, or in use on another.
-pub fn has_data_elsewhere(store: &Store, task: &Task, node: &Node) -> bool {
-    volumes(task)
-        .iter()
-        .any(|name| store.copies_of(name).any(|it| it.is_active() && it.node_id != node.id))
+/// Whether a volume that a task needs is on other nodes, or is missing or outdated on this one.
+pub fn lacks_data(store: &Store, task: &Task, node: &Node) -> bool {
+    volumes(task).iter().flat_map(|name| store.copies_of(name)).any(|copy| {
+        match copy.node_id == node.id {
+            true => copy.state() == VolumeState::Missing || copy.has_outdated_files(),
+            false => copy.is_active(),
+        }
+    })
 }

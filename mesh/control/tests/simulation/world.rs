@@ -7,7 +7,8 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     Batch, Cluster, CreateNetworkRequest, JoinRequest, JoinTokens, NetworkSpec, Node,
-    NodeAvailability, NodeState, RootCa, SigningCa, UpdateNodeRequest, Write, token, write,
+    NodeAvailability, NodeState, RootCa, SigningCa, Task, TaskState, UpdateNodeRequest, Write,
+    token, write,
 };
 use shoal_control::{Control, Founding, Input, Refusal, Step, Store, stamp_orders};
 
@@ -119,6 +120,11 @@ impl World {
     /// Number of steps that a deadline alone caused since the last batch.
     pub fn idle_steps(&self) -> u32 {
         self.idle
+    }
+
+    /// Whether a task waits for a node, or on its node for files that a user has deleted.
+    pub fn waits(&self, task: &Task) -> bool {
+        task.state() == TaskState::Pending || self.agents.iter().any(|it| it.lacks_files(&task.id))
     }
 
     /// From now on everything works, and all nodes take tasks.

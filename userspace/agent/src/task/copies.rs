@@ -65,7 +65,12 @@ impl TaskLoop {
             let checked =
                 self.runtimes.check_copy(&self.task, expected, step == Before::Ready).await;
             let name = &expected.name;
-            checked.map_err(|why| format!("waits for volume {name}: {why}; see `shoal doctor`"))?;
+            checked.map_err(|why| {
+                format!(
+                    "waits for volume {name}: {why}; see `shoal doctor`, and if the data is lost, \
+                     import a backup or run `shoal volume reset {name}`"
+                )
+            })?;
         }
         Ok(())
     }

@@ -33,13 +33,16 @@ pub fn check(world: &World) {
         let slots = oracle::slots(store, service);
         let wanted = slots.values().flatten().filter(|task| is_wanted(task));
         for task in wanted {
-            settled(store, service, task);
-            if task.state() == TaskState::Running {
+            let lacks_files = world.agents.iter().any(|agent| agent.lacks_files(&task.id));
+            if !lacks_files {
+                settled(store, service, task);
+            }
+            if task.state() == TaskState::Running || lacks_files {
                 running.insert((task.node_id.clone(), task.id.clone()));
             }
         }
-        complete(store, service, &slots);
-        up_to_date(service, &slots);
+        complete(world, service, &slots);
+        up_to_date(world, service, &slots);
     }
     let mut really = BTreeSet::new();
     for agent in &world.agents {
@@ -63,20 +66,18 @@ fn settled(store: &Store, service: &Service, task: &Task) {
             let node = store.nodes().find(|node| {
                 let own = task.node_id.is_empty() || task.node_id == node.id;
                 own && could_take(store, service, task, node)
-                    && !oracle::has_data_elsewhere(store, task, node)
+                    && !oracle::lacks_data(store, task, node)
             });
             let node = node.map(|node| &node.id);
             assert_eq!(node, None, "{} waits though it fits: {err}", task.name());
         }
-        other => {
-            let copies = Vec::from_iter(store.volume_locations());
-            panic!("{} on {}: {other:?}, {task:#?} {copies:#?}", task.name(), task.node_id)
-        }
+        other => panic!("{} on {}: {other:?}", task.name(), task.node_id),
     }
 }
 
 /// Checks that the service has as many slots as it should.
-fn complete(store: &Store, service: &Service, slots: &Slots) {
+fn complete(world: &World, service: &Service, slots: &Slots) {
+    let store = &world.store;
     let filled = |tasks: &Vec<Arc<Task>>| {
         let newest = tasks.last().expect("a slot has tasks");
         let is_withdrawn = newest.spec_version < service.spec_version;
@@ -86,7 +87,7 @@ fn complete(store: &Store, service: &Service, slots: &Slots) {
                     || is_withdrawn
                         && tasks.iter().any(|task| oracle::may_be_finished(service, task))))
     };
-    let waits = slots.values().flatten().any(|task| task.state() == TaskState::Pending);
+    let waits = slots.values().flatten().any(|task| world.waits(task));
     let count = slots.values().filter(|tasks| filled(tasks)).count() as u64;
     match service.mode() {
         ServiceMode::Replicated => {
@@ -120,9 +121,9 @@ fn complete(store: &Store, service: &Service, slots: &Slots) {
 
 /// Checks that no slot has a task of an older spec, unless the update was paused, failed there, or
 /// waits for a node or for a member that has exited for good.
-fn up_to_date(service: &Service, slots: &Slots) {
+fn up_to_date(world: &World, service: &Service, slots: &Slots) {
     let paused = [UpdateState::Paused, UpdateState::RollbackPaused];
-    let waits = slots.values().flatten().any(|task| task.state() == TaskState::Pending);
+    let waits = slots.values().flatten().any(|task| world.waits(task));
     let has_exited = |tasks: &Vec<Arc<Task>>| !tasks.iter().any(|task| is_wanted(task));
     let waits = waits || service.member_wait().is_some() && slots.values().any(has_exited);
     if oracle::is_job(service) || waits || paused.contains(&update_state(service)) {

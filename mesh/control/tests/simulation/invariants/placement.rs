@@ -24,10 +24,12 @@ pub fn check(commit: &Commit<'_>) {
     for (_, task) in commit.tasks.iter().filter(|(it, task)| gets(*it) && is_placed(task)) {
         let node = store.node(&task.node_id).expect("it was assigned to a node");
         let service = store.service(&task.service_id).expect("it is of a service");
-        // A cancelled move gives a task back to its node, even a paused or drained one.
+        // A cancelled move or a reset gives a task back to its node, even a paused or drained one.
         let slot = SlotTuple::of(store, task).tasks(commit.before);
         let resumes = node.state() == NodeState::Ready
-            && slot.iter().any(|it| it.displaced && it.node_id == node.id);
+            && slot
+                .iter()
+                .any(|it| it.node_id == node.id && store.task(&it.id).unwrap_or(it).displaced);
         assert!(oracle::is_available(node) || resumes, "{} got {}", task.name(), node.id);
         assert!(oracle::meets(service, node) || resumes, "{} got {}", task.name(), node.id);
         let all: Vec<_> = store.tasks_of_node(&node.id).filter(|it| is_placed(it)).collect();
