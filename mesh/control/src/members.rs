@@ -1,7 +1,7 @@
 //! The members of a clustered service: which are unavailable, and whether another one may stop.
 //!
 //! A service's parallelism is the number of members that may be unavailable at a time, for whatever
-//! reason. Stopping one that is unavailable already costs nothing, so it is always allowed.
+//! reason. Stopping one that does not run costs nothing, so it is always allowed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,6 +27,7 @@ enum Availability {
     Young(Timestamp),
     /// Its node has not been heard of lately, so it may or may not run.
     NodeSilent,
+    /// It fails its readiness check, but may still vote: all members fail without a quorum.
     NotReady,
     NotRunning,
     NodeDown,
@@ -42,7 +43,7 @@ impl Availability {
             Self::Exited
         } else if node.is_some_and(|node| node.state() == NodeState::Down) {
             Self::NodeDown
-        } else if task.is_not_ready() {
+        } else if task.is_not_ready() && task.state() == TaskState::Running {
             Self::NotReady
         } else if task.state() != TaskState::Running || task.displaced || node.is_none() {
             Self::NotRunning
@@ -58,7 +59,7 @@ impl Availability {
 
     /// Whether stopping the member takes something from its service.
     fn serves(self) -> bool {
-        matches!(self, Self::Available | Self::Young(_) | Self::NodeSilent)
+        matches!(self, Self::Available | Self::Young(_) | Self::NodeSilent | Self::NotReady)
     }
 
     fn words(self) -> &'static str {
@@ -101,9 +102,10 @@ impl Unavailable {
         Self { service: service.name().to_owned(), slots: slots.into_iter().collect() }
     }
 
-    /// The slots whose task can be replaced at no cost.
-    pub(crate) fn out_of_service(&self) -> impl Iterator<Item = u64> {
-        self.slots.iter().filter(|(_, it)| !it.serves()).map(|(slot, _)| *slot)
+    /// The broken slots whose task may be replaced, if `most` members may be unavailable.
+    pub(crate) fn repairable(&self, most: u64) -> impl Iterator<Item = u64> {
+        let broken = self.slots.iter().filter(|(_, it)| **it >= Availability::NotReady);
+        broken.map(|(slot, _)| *slot).filter(move |slot| self.may_stop(*slot, most))
     }
 
     /// Whether they all merely have not run for long enough.
@@ -113,7 +115,7 @@ impl Unavailable {
 
     /// Whether a slot's task may stop, if `most` members may be unavailable.
     pub(crate) fn may_stop(&self, slot: u64, most: u64) -> bool {
-        let others = self.slots.keys().filter(|other| **other != slot).count();
+        let others = self.slots.len() - usize::from(self.slots.contains_key(&slot));
         self.slots.get(&slot).is_some_and(|own| !own.serves())
             || u64::try_from(others).is_ok_and(|others| others < most)
     }

@@ -52,7 +52,8 @@ fn faults_of_jobs_backends_paths_and_nodes_are_named_first() {
     names_first(&cluster, "n2", "", "1 of 1 managers are unreachable: 10.88.0.1:2377");
     let all = cluster.must(lab.shoal_output("n1", &["doctor"]));
     assert!(
-        String::from_utf8_lossy(&all.stdout).contains("volume data: its node n2 is down"),
+        String::from_utf8_lossy(&all.stdout)
+            .contains("volume data: it is on node n2, which is down"),
         "{all:?}"
     );
     cluster.must(lab.kill("n1"));

@@ -24,7 +24,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The member to replace now, if any: one that is out of service, or else `next`.
     pub(super) fn next_member(&mut self, next: K, unavailable: &Unavailable) -> Option<K> {
         let versions = self.outdated_versions();
-        let broken = BTreeSet::from_iter(unavailable.out_of_service());
+        let broken = BTreeSet::from_iter(unavailable.repairable(self.config().slots_at_once()));
         let repairs = self.slots.holders().find(|(slot, holder)| {
             versions.contains(&holder.version) && broken.contains(&slot.number())
         });

@@ -188,3 +188,17 @@ fn a_move_stops_no_member_while_another_is_unavailable_unless_it_is_forced() {
     assert_eq!(begin(&mut bed, 2, false), Err(Refusal::MembersUnavailable { member, others }));
     begin(&mut bed, 2, true).unwrap();
 }
+
+#[test]
+fn a_running_member_that_fails_its_check_is_not_replaced_while_another_is_down() {
+    let mut bed = members(3);
+    bed.update("web", |spec| spec.edit_readiness(|check| check.probe = "tcp:80".into())).unwrap();
+    run(&mut bed, &[]);
+    let (tasks, node) = (bed.wanted("web"), lose_last(&mut bed));
+    release(&mut bed, "typo");
+    let first = bed.live("web").remove(0);
+    super::readiness::fail(&mut bed, &first, TaskState::Running);
+    bed.live_through(10_000, &[], &[&node]);
+    assert_eq!(bed.wanted("web"), tasks);
+    assert!(bed.service("web").member_wait().unwrap().contains("web.1 (not ready)"));
+}

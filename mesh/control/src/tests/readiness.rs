@@ -28,7 +28,7 @@ fn pass(bed: &mut Bed, seconds: u64) {
     (0..seconds).for_each(|_| bed.pass(Duration::from_secs(1)));
 }
 
-fn fail(bed: &mut Bed, task: &Task, state: TaskState) {
+pub(super) fn fail(bed: &mut Bed, task: &Task, state: TaskState) {
     let (state, condition) = (state.into(), TaskCondition::NotReady.into());
     let status = TaskStatus { state, condition, err: "not ready".into(), ..TaskStatus::default() };
     bed.report_as(&task.node_id, task, status);

@@ -65,8 +65,8 @@ fn a_volume_that_two_tasks_would_write_to_is_named(hosts: &Hosts) {
     let update = ["service", "update", "--detach", "--rollback-order", "start-first", "db"];
     assert_eq!(
         warnings(hosts, &update),
-        "WARNING: with start-first, an old task and the new one on its node write to volume data \
-         at the same time. A database needs --rollback-order stop-first.\n"
+        "WARNING: service db: its old task stops first despite start-first, because both tasks would \
+         write to volume data. If that is safe, set the label shoal.volume-overlap=allow.\n"
     );
 }
 

@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 30] = [
+const LOOPS: [&str; 31] = [
     "address",
     "announcer",
     "attached-containers",
@@ -37,6 +37,7 @@ const LOOPS: [&str; 30] = [
     "port",
     "raft-log",
     "reachability",
+    "recoveries",
     "room",
     "session",
     "tunnel-bypass",
