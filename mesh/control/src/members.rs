@@ -102,10 +102,9 @@ impl Unavailable {
         Self { service: service.name().to_owned(), slots: slots.into_iter().collect() }
     }
 
-    /// The broken slots whose task may be replaced, if `most` members may be unavailable.
-    pub(crate) fn repairable(&self, most: u64) -> impl Iterator<Item = u64> {
-        let broken = self.slots.iter().filter(|(_, it)| **it >= Availability::NotReady);
-        broken.map(|(slot, _)| *slot).filter(move |slot| self.may_stop(*slot, most))
+    /// The slots whose task does not run, or is not ready.
+    pub(crate) fn broken(&self) -> impl Iterator<Item = u64> {
+        self.slots.iter().filter(|(_, it)| **it >= Availability::NotReady).map(|(slot, _)| *slot)
     }
 
     /// Whether they all merely have not run for long enough.
@@ -115,9 +114,13 @@ impl Unavailable {
 
     /// Whether a slot's task may stop, if `most` members may be unavailable.
     pub(crate) fn may_stop(&self, slot: u64, most: u64) -> bool {
+        self.slots.get(&slot).is_some_and(|own| !own.serves()) || self.has_room_beside(slot, most)
+    }
+
+    /// Whether fewer than `most` other members are unavailable.
+    pub(crate) fn has_room_beside(&self, slot: u64, most: u64) -> bool {
         let others = self.slots.len() - usize::from(self.slots.contains_key(&slot));
-        self.slots.get(&slot).is_some_and(|own| !own.serves())
-            || u64::try_from(others).is_ok_and(|others| others < most)
+        u64::try_from(others).is_ok_and(|others| others < most)
     }
 
     /// Notes that a slot's task was told to stop.

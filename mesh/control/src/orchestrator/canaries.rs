@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::{Service, Task, TaskState, dirty};
+use shoal_api::{Service, Task, TaskState, UpdateState, dirty};
 
 use super::restart;
 use super::service_pass::{Entry, ServicePass};
@@ -22,11 +22,16 @@ pub(crate) enum Track {
     Present,
     /// The stable one while the service has canaries or a paused update, else the service's.
     Stable,
+    /// The one from before the running update.
+    Previous,
 }
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The track of a task's replacement.
     pub(super) fn track_of(&self, task: &Task) -> Track {
+        if self.keeps_version(task) {
+            return Track::Previous;
+        }
         let is_stable = match self.service.stable_version() {
             Some(_) => !self.service.is_canary(task),
             None => self.before_pause().is_some() && self.predates_update(task),
@@ -36,11 +41,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
 
     /// The service as the tasks of a track know it, if that is not as it is.
     pub(super) fn service_of(&self, track: Track) -> Option<Service> {
-        if track == Track::Present {
-            return None;
-        }
         let stable = self.service.stable_version().zip(self.service.stable_spec());
-        let (spec_version, spec) = stable.or_else(|| self.before_pause())?;
+        let (spec_version, spec) = match track {
+            Track::Present => None,
+            Track::Stable => stable.or_else(|| self.before_pause()),
+            Track::Previous => self.before_update(UpdateState::Updating),
+        }?;
         let spec = Some(spec.clone());
         Some(Service { spec, spec_version, previous_spec: None, ..Service::clone(&self.service) })
     }

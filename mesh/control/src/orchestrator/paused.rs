@@ -13,10 +13,14 @@ use crate::writes::secrets;
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The version and spec from before a paused update, if tasks can still be created from them.
-    /// Ports and virtual IPs exist only for the present spec.
     pub(super) fn before_pause(&self) -> Option<(u64, &ServiceSpec)> {
-        let status =
-            self.service.update_status.as_ref().filter(|it| it.state() == UpdateState::Paused)?;
+        self.before_update(UpdateState::Paused)
+    }
+
+    /// The same for an update in any given state. Ports and virtual IPs exist only for the present
+    /// spec.
+    pub(super) fn before_update(&self, state: UpdateState) -> Option<(u64, &ServiceSpec)> {
+        let status = self.service.update_status.as_ref().filter(|it| it.state() == state)?;
         let (old, new) = (self.service.previous_spec.as_ref()?, self.service.spec.as_ref()?);
         let version = status.previous_version;
         let is_usable = version != 0

@@ -1,15 +1,23 @@
 //! Updates of a clustered service: every unavailable member counts against the parallelism.
 //!
 //! Members that are out of service are replaced first, since the update may be their repair. See
-//! [`crate::members`] for who counts.
+//! [`crate::members`] for who counts. A member that has worked for a while and crashes once is not
+//! in need of repair: it restarts with its own version, and the update replaces it like any other.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use shoal_api::UpdateStatus;
+use shoal_api::time::Timestamp;
+use shoal_api::{Task, UpdateState, UpdateStatus};
 
-use super::service_pass::ServicePass;
+use super::restart;
+use super::service_pass::{ServicePass, created};
 use super::slot_key::SlotKey;
+use super::task::is_wanted;
 use crate::members::Unavailable;
+
+/// A member that crashes sooner after its start is taken to be in a crash loop.
+const PROVEN: Duration = Duration::from_secs(60);
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The unavailable members, if the update must mind them before it replaces this slot's task.
@@ -24,12 +32,32 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The member to replace now, if any: one that is out of service, or else `next`.
     pub(super) fn next_member(&mut self, next: K, unavailable: &Unavailable) -> Option<K> {
         let versions = self.outdated_versions();
-        let broken = BTreeSet::from_iter(unavailable.repairable(self.config().slots_at_once()));
+        let most = self.config().slots_at_once();
+        let may_go = |slot: K| match self.is_recovering(slot) {
+            true => unavailable.has_room_beside(slot.number(), most),
+            false => unavailable.may_stop(slot.number(), most),
+        };
+        let broken = BTreeSet::from_iter(unavailable.broken());
         let repairs = self.slots.holders().find(|(slot, holder)| {
-            versions.contains(&holder.version) && broken.contains(&slot.number())
+            versions.contains(&holder.version) && broken.contains(&slot.number()) && may_go(*slot)
         });
-        let may_stop = unavailable.may_stop(next.number(), self.config().slots_at_once());
-        repairs.map(|(slot, _)| slot).or_else(|| may_stop.then_some(next))
+        repairs.map(|(slot, _)| slot).or_else(|| may_go(next).then_some(next))
+    }
+
+    /// Whether an ended task is a member that restarts with its version from before the update.
+    pub(super) fn keeps_version(&self, task: &Task) -> bool {
+        was_proven(task, self.draft.now())
+            && self.service.stable_version().is_none()
+            && self.predates_update(task)
+            && self.before_update(UpdateState::Updating).is_some()
+    }
+
+    /// Whether a slot's task is the restart of a member that had proven itself.
+    fn is_recovering(&self, slot: K) -> bool {
+        let [.., old, new] = &self.tasks_of(slot)[..] else { return false };
+        is_wanted(new)
+            && old.spec_version == new.spec_version
+            && was_proven(old, created(new, self.draft.now()))
     }
 
     /// Stores which members the update waits for, and looks again when one of them changes.
@@ -46,4 +74,12 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             self.set_status(UpdateStatus { awaited_members, ..status });
         }
     }
+}
+
+/// Whether a task is a member that has crashed after it had run for a while.
+fn was_proven(task: &Task, ended_at: Timestamp) -> bool {
+    task.has_identity()
+        && restart::ended_by_itself(task)
+        && task.running_at_ns != 0
+        && Timestamp(task.running_at_ns) + PROVEN <= ended_at
 }

@@ -202,3 +202,15 @@ fn a_running_member_that_fails_its_check_is_not_replaced_while_another_is_down()
     assert_eq!(bed.wanted("web"), tasks);
     assert!(bed.service("web").member_wait().unwrap().contains("web.1 (not ready)"));
 }
+
+#[test]
+fn a_member_that_crashes_while_an_update_waits_restarts_with_its_own_version() {
+    let mut bed = members(3);
+    bed.live_through(60_000, &[], &[]);
+    let node = lose_last(&mut bed);
+    release(&mut bed, "typo");
+    bed.report(&bed.live("web")[0].clone(), TaskState::Failed);
+    run(&mut bed, &[&node]);
+    assert_eq!(run(&mut bed, &[&node]), 2);
+    assert!(!bed.all("web").iter().any(|task| has_version(task, "typo")));
+}
