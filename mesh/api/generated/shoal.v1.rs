@@ -2213,6 +2213,10 @@ pub struct VolumeStamp {
     /// Another copy has taken its place.
     #[prost(bool, tag = "3")]
     pub outdated: bool,
+    /// Drawn by the node whenever it stamps files as current, so that two disks never have the same
+    /// stamp. It is 0 in the managers' stamp until the node has reported it.
+    #[prost(uint32, tag = "4")]
+    pub nonce: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpectedCopy {

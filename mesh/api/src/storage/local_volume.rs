@@ -16,7 +16,7 @@ pub const MOVE_LEASE: Duration = Duration::from_secs(20);
 /// Bytes of the names and stamps in one report, which must fit in a heartbeat.
 const REPORT_BYTES: usize = 56 << 10;
 /// The most that a stamp adds to a report, beside its volume's name.
-const STAMP_BYTES: usize = 56;
+const STAMP_BYTES: usize = 64;
 
 /// Types of file systems whose data does not stay on one node.
 const NOT_LOCAL: [&str; 9] =

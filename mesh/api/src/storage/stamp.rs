@@ -3,6 +3,8 @@
 //! This file has the rules that nodes, managers and clients must agree on: which stamp is the later
 //! one, which copy a task may mount, and what is wrong with a copy that a service is bound to.
 
+use std::num::NonZeroU32;
+
 use crate::{ExpectedCopy, Volume, VolumeLocation, VolumeStamp, VolumeState};
 
 /// The longest identity, in bytes.
@@ -42,13 +44,28 @@ pub enum Fault<'a> {
 
 impl VolumeStamp {
     /// The stamp of an outdated copy that had none.
-    pub const OUTDATED: Self = Self { identity: String::new(), generation: 0, outdated: true };
+    pub const OUTDATED: Self =
+        Self { identity: String::new(), generation: 0, outdated: true, nonce: 0 };
 
     /// Whether it is later than what a disk has. A node writes only such a stamp, so an order that
     /// arrives twice, late or from restored managers changes nothing.
     #[must_use]
     pub fn replaces(&self, on_disk: Option<&Self>) -> bool {
         on_disk.is_none_or(|it| (self.generation, self.outdated) > (it.generation, it.outdated))
+    }
+
+    /// What a node writes to its disk when it is given this stamp.
+    #[must_use]
+    pub fn with_nonce(self, drawn: NonZeroU32) -> Self {
+        Self { nonce: if self.outdated { self.nonce } else { drawn.get() }, ..self }
+    }
+
+    /// Whether a node has written `on_disk` for this stamp, whose nonce may not be known yet.
+    #[must_use]
+    pub fn is_written_as(&self, on_disk: &Self) -> bool {
+        (&self.identity, self.generation, self.outdated)
+            == (&on_disk.identity, on_disk.generation, on_disk.outdated)
+            && [0, on_disk.nonce].contains(&self.nonce)
     }
 
     /// Whether the managers could have made it.
@@ -70,6 +87,7 @@ impl ExpectedCopy {
             // All nodes see the same data of a file server or a plugin.
             Some((false, _)) => Ok(()),
             Some((_, Some(stamp))) if stamp == expected => Ok(()),
+            Some((_, Some(stamp))) if self.may_create && expected.is_written_as(stamp) => Ok(()),
             None | Some((_, None)) if self.may_create => Ok(()),
             None => Err(Mismatch::Absent),
             Some((_, Some(stamp))) if stamp.outdated => Err(Mismatch::Outdated),
@@ -179,7 +197,7 @@ mod tests {
     use super::*;
 
     fn stamp(identity: &str, generation: u64, outdated: bool) -> VolumeStamp {
-        VolumeStamp { identity: identity.into(), generation, outdated }
+        VolumeStamp { identity: identity.into(), generation, outdated, nonce: 7 }
     }
 
     #[test]
@@ -200,6 +218,18 @@ mod tests {
                 assert_eq!(check(other), Err(Mismatch::Unknown));
             }
         }
+    }
+
+    #[test]
+    fn a_task_starts_only_on_the_disk_whose_nonce_the_managers_have_stored() {
+        let check = |nonce, may_create| {
+            let stamp_of_disk = stamp("a", 2, false);
+            let stamp = Some(VolumeStamp { nonce, ..stamp_of_disk.clone() });
+            let volume = Volume { stamp: Some(stamp_of_disk), ..Volume::default() };
+            ExpectedCopy { name: "data".into(), stamp, may_create }.check(Some(&volume))
+        };
+        assert_eq!([check(0, true), check(7, false)], [Ok(()); 2]);
+        assert_eq!([check(0, false), check(8, false)], [Err(Mismatch::Unknown); 2]);
     }
 
     #[test]

@@ -19,7 +19,12 @@ use crate::{Input, VolumeRefusal, stamp_orders};
 impl Bed {
     /// What a node reports once it has written the stamp of `data` that the managers want.
     pub(super) fn disk(&self, node: &str) -> VolumeReport {
-        stamped(self.store.copy_on("data", node).unwrap().stamp.clone().unwrap())
+        self.disk_with_nonce(node, 1)
+    }
+
+    fn disk_with_nonce(&self, node: &str, nonce: u32) -> VolumeReport {
+        let wanted = self.store.copy_on("data", node).unwrap().stamp.clone().unwrap();
+        stamped(wanted.with_nonce(nonce.try_into().unwrap()))
     }
 
     fn expected(&self) -> ExpectedCopy {
@@ -71,10 +76,30 @@ fn the_permission_to_create_a_copy_is_used_up_before_the_task_starts() {
     let first = bed.expected();
     assert!(first.may_create && first.stamp.is_some());
     bed.report(&bed.live("db")[0].clone(), TaskState::Ready);
-    let used = ExpectedCopy { may_create: false, ..first };
+    assert!(!bed.expected().may_create);
+    let node = bed.nodes_of("db").remove(0);
+    bed.list_volumes(&node, bed.disk(&node));
+    let stamp = first.stamp.map(|it| VolumeStamp { nonce: 1, ..it });
+    let used = ExpectedCopy { may_create: false, stamp, ..first };
     assert_eq!(bed.expected(), used);
     bed.end_task(TaskState::Failed);
     assert_eq!(bed.expected(), used);
+}
+
+#[test]
+fn of_two_disks_on_which_one_permission_was_used_only_the_one_in_use_counts() {
+    let mut bed = Bed::upgraded(1);
+    bed.create(with_volume("db", 1)).unwrap();
+    let [unused, used] = [1, 2].map(|nonce| bed.disk_with_nonce("n1", nonce));
+    bed.list_volumes("n1", unused.clone());
+    bed.end_task(TaskState::Failed);
+    bed.list_volumes("n1", used.clone());
+    bed.report(&bed.live("db")[0].clone(), TaskState::Ready);
+    for (disk, state) in [(unused, VolumeState::Missing), (used, VolumeState::Current)] {
+        bed.list_volumes("n1", disk);
+        assert_eq!(bed.store.copy_on("data", "n1").unwrap().state(), state);
+        assert_eq!(bed.expected().stamp.unwrap().nonce, 2);
+    }
 }
 
 #[test]
@@ -85,7 +110,7 @@ fn a_move_has_the_source_marked_as_outdated_and_the_target_as_the_next_generatio
     assert_eq!(bed.orders("n3"), []);
     bed.switch(["n3", "n2"], ExistingCopy::Refuse);
     assert_eq!([bed.orders("n3"), bed.orders("n2")], [[(1, true)], [(2, false)]]);
-    let stamp = Some(VolumeStamp { generation: 2, ..first });
+    let stamp = Some(VolumeStamp { generation: 2, nonce: 0, ..first });
     assert_eq!(bed.expected(), ExpectedCopy { name: "data".into(), stamp, may_create: false });
     for node in ["n2", "n3"] {
         bed.list_volumes(node, bed.disk(node));
@@ -120,7 +145,7 @@ fn after_a_restore_a_task_waits_for_the_lists_and_then_for_a_choice_of_the_newer
 #[test]
 fn a_worker_that_never_had_a_volume_cannot_claim_a_newer_copy() {
     let mut bed = database();
-    let claim = VolumeStamp { identity: "guess".into(), generation: u64::MAX, outdated: false };
+    let claim = VolumeStamp { identity: "guess".into(), generation: u64::MAX, ..<_>::default() };
     bed.list_volumes("n2", stamped(claim));
     bed.end_task(TaskState::Failed);
     assert_eq!(bed.nodes_of("db"), ["n3"]);
@@ -198,7 +223,7 @@ fn a_worker_that_once_had_a_volume_cannot_claim_a_newer_copy_either() {
 #[test]
 fn a_foreign_volume_of_the_same_name_does_not_hold_up_a_service_on_another_node() {
     let mut bed = Bed::upgraded(3);
-    let invented = VolumeStamp { identity: "guess".into(), generation: 1, outdated: false };
+    let invented = VolumeStamp { identity: "guess".into(), generation: 1, ..<_>::default() };
     bed.list_volumes("n1", local(&["data"]));
     bed.list_volumes("n2", stamped(invented));
     let mut db = with_volume("db", 1);

@@ -76,12 +76,6 @@ pub(crate) fn task_advanced(draft: &mut Draft<'_>, id: &str, before: TaskState) 
             if !has_data(&copy) && users(draft, &copy).is_empty() {
                 edit(draft, &copy, |copy| (copy.bindings, copy.stamp) = (Vec::new(), None));
             }
-        } else if state == TaskState::Failed
-            && writes_stamps
-            && !has_data(&copy)
-            && expected.is_some_and(|it| it.stamp == copy.stamp)
-        {
-            stamps::renew_permission(draft, &copy);
         } else if has_started
             && copy.state() != VolumeState::Current
             && !(writes_stamps && expected.is_some())
@@ -101,7 +95,7 @@ pub(crate) fn task_advanced(draft: &mut Draft<'_>, id: &str, before: TaskState) 
     mark(draft, &service, &task);
 }
 
-/// Records that a task's node has created and stamped the copies that it was allowed to.
+/// Records that a task's node has created the copies that it was allowed to, and with which nonces.
 pub(super) fn use_permissions(draft: &mut Draft<'_>, task: &Task) {
     if task.state() < TaskState::Ready || !stamps::are_known_to(draft, &task.node_id) {
         return;
@@ -110,6 +104,9 @@ pub(super) fn use_permissions(draft: &mut Draft<'_>, task: &Task) {
         let copy = draft.copy_on(&expected.name, &task.node_id);
         let copy = copy.filter(|it| it.state() == VolumeState::New && it.stamp == expected.stamp);
         if let Some(copy) = copy.cloned() {
+            if stamps::is_written(&copy) {
+                edit(draft, &copy, |copy| copy.stamp.clone_from(&copy.found));
+            }
             note_start(draft, &copy, task, VolumeState::Current);
         }
     }

@@ -228,7 +228,11 @@ fn note_stamp(copy: &mut VolumeLocation, found: Option<VolumeStamp>, is_needed: 
     };
     let next = match &found {
         // The disk is as the managers want it.
-        _ if found == copy.stamp => {
+        _ if found == copy.stamp || stamps::is_written(copy) => {
+            // While a permission is valid, the node may still create the copy on another disk.
+            if state != New {
+                copy.stamp.clone_from(&found);
+            }
             copy.adopts = false;
             if state == Missing { Current } else { state }
         }

@@ -44,6 +44,11 @@ pub fn stamp_orders(store: &Store, node_id: &str) -> Vec<StampOrder> {
     copies.filter_map(|copy| order(copy)).collect()
 }
 
+/// Whether a node has reported the stamp that the managers want.
+pub(super) fn is_written(copy: &VolumeLocation) -> bool {
+    copy.stamp.as_ref().zip(copy.found.as_ref()).is_some_and(|(own, it)| own.is_written_as(it))
+}
+
 fn outdated(stamp: Option<&VolumeStamp>) -> VolumeStamp {
     stamp.map_or(VolumeStamp::OUTDATED, |it| VolumeStamp { outdated: true, ..it.clone() })
 }
@@ -64,7 +69,7 @@ pub(super) fn next(
             .filter(|it| !it.is_empty())
             .unwrap_or_else(|| ids.next_id()),
         generation,
-        outdated: false,
+        ..VolumeStamp::default()
     })
 }
 
@@ -76,13 +81,6 @@ fn next_generation(draft: &Draft<'_>, name: &str) -> u64 {
         found.chain(&copy.stamp).map(|it| it.generation)
     });
     generations.max().unwrap_or(0).saturating_add(1).max(least)
-}
-
-/// Replaces the permission of a task that was lost with its host. It may have been used on a disk
-/// that the host has come back without, and two copies must never have one stamp.
-pub(super) fn renew_permission(draft: &mut Draft<'_>, copy: &VolumeLocation) {
-    let generation = next_generation(draft, &copy.name);
-    edit(draft, copy, |copy| copy.stamp.iter_mut().for_each(|it| it.generation = generation));
 }
 
 /// Takes a copy out of use. Its data stays on its node, which marks it as outdated.
@@ -136,7 +134,7 @@ pub(super) fn identify(draft: &mut Draft<'_>, ids: &mut IdSource, copy: &VolumeL
         Some(own) if own.outdated => next(draft, ids, &copy.name, None),
         Some(own) => Some(own.clone()),
         // Nobody has chosen these files, so the stamp must not replace one that the node may have.
-        None => Some(VolumeStamp { identity: ids.next_id(), generation: 1, outdated: false }),
+        None => Some(VolumeStamp { identity: ids.next_id(), generation: 1, ..<_>::default() }),
     };
     edit(draft, copy, |copy| {
         copy.adopts = !is_new && stamp != copy.found;

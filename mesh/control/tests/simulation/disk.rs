@@ -1,6 +1,7 @@
 //! A node's volumes in the simulation: their files, their stamps, and the check at the mount.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
 use shoal_api::{StampOrder, Task, Volume, VolumeReport, VolumeStamp};
 
@@ -29,6 +30,8 @@ pub struct Disk {
     pub volumes: BTreeMap<(String, Runtime), Files>,
     /// Those of the disk that is not mounted, or of the directory that it covers.
     hidden: BTreeMap<(String, Runtime), Files>,
+    /// How many nonces the node has drawn.
+    nonces: u32,
 }
 
 impl Disk {
@@ -57,7 +60,7 @@ impl Disk {
         for StampOrder { name, stamp, .. } in orders {
             let place = self.place(&name);
             if let Some(files) = self.volumes.get_mut(&place) {
-                files.put_stamp(stamp);
+                files.put_stamp(stamp, &mut self.nonces);
             }
         }
     }
@@ -66,7 +69,8 @@ impl Disk {
     pub fn runtime_for(&self, task: &Task) -> Runtime {
         let is_native = task.expected_copies.iter().any(|expected| {
             let files = self.volumes.get(&(expected.name.clone(), Runtime::Native));
-            files.is_some_and(|it| it.stamp.is_some() && it.stamp == expected.stamp)
+            let stamps = expected.stamp.as_ref().zip(files.and_then(|it| it.stamp.as_ref()));
+            stamps.is_some_and(|(expected, on_disk)| expected.is_written_as(on_disk))
         });
         if is_native { Runtime::Native } else { self.runtime }
     }
@@ -79,7 +83,7 @@ impl Disk {
         for name in oracle::volumes(task) {
             let expected = task.expected_copies.iter().find(|it| it.name == name && it.may_create);
             let files = self.volumes.entry((name, runtime)).or_default();
-            files.put_stamp(expected.and_then(|it| it.stamp.clone()));
+            files.put_stamp(expected.and_then(|it| it.stamp.clone()), &mut self.nonces);
         }
         true
     }
@@ -103,9 +107,10 @@ impl Disk {
 }
 
 impl Files {
-    fn put_stamp(&mut self, stamp: Option<VolumeStamp>) {
-        if stamp.as_ref().is_some_and(|it| it.replaces(self.stamp.as_ref())) {
-            self.stamp = stamp;
+    fn put_stamp(&mut self, stamp: Option<VolumeStamp>, nonces: &mut u32) {
+        if let Some(stamp) = stamp.filter(|it| it.replaces(self.stamp.as_ref())) {
+            self.stamp = Some(stamp.with_nonce(NonZeroU32::MIN.saturating_add(*nonces)));
+            *nonces += 1;
         }
     }
 }

@@ -89,7 +89,8 @@ impl Executor for Mixed {
 pub(super) fn runtime_of_task(task: &Task, state_dir: &Path, runtime: Runtime) -> Runtime {
     let is_native = |expected: &ExpectedCopy| {
         let volume = Store::new(state_dir).describe(&expected.name);
-        volume.is_some_and(|it| it.stamp.is_some() && it.stamp == expected.stamp)
+        let stamps = expected.stamp.as_ref().zip(volume.and_then(|it| it.stamp));
+        stamps.is_some_and(|(expected, on_disk)| expected.is_written_as(&on_disk))
     };
     let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let image = container.map_or("", |container| &container.image);

@@ -20,6 +20,7 @@ struct StampFile {
     identity: String,
     generation: u64,
     outdated: bool,
+    nonce: u32,
     /// The directory that had the files. If an empty one has taken its place, their disk is not
     /// mounted, and the stamp does not count.
     directory: Option<DirectoryId>,
@@ -46,15 +47,16 @@ pub(crate) fn read(volume: &Volume) -> Option<VolumeStamp> {
             || fs::read_dir(files).is_ok_and(|mut entries| entries.next().is_some())
     };
     let is_valid = files(volume).is_none_or(is_there);
-    let StampFile { identity, generation, outdated, .. } = file;
-    is_valid.then_some(VolumeStamp { identity, generation, outdated })
+    let StampFile { identity, generation, outdated, nonce, .. } = file;
+    is_valid.then_some(VolumeStamp { identity, generation, outdated, nonce })
 }
 
 /// Stamps a local volume, so that the stamp survives a power failure.
 pub(crate) fn write(volume: &Volume, stamp: VolumeStamp) -> io::Result<()> {
-    let VolumeStamp { identity, generation, outdated } = stamp;
+    let VolumeStamp { identity, generation, outdated, nonce } = stamp;
     let directory = files(volume).and_then(DirectoryId::of);
-    let json = serde_json::to_vec_pretty(&StampFile { identity, generation, outdated, directory })?;
+    let file = StampFile { identity, generation, outdated, nonce, directory };
+    let json = serde_json::to_vec_pretty(&file)?;
     replace_durably(&path(volume).ok_or(io::ErrorKind::Unsupported)?, &json)
 }
 
@@ -83,7 +85,7 @@ mod tests {
         let plain = Volume { mountpoint: data.display().to_string(), ..Volume::default() };
         let options = [("o", "bind"), ("type", "none"), ("device", device.to_str().unwrap())];
         let options = options.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        let stamp = VolumeStamp { identity: "a".into(), generation: 2, outdated: false };
+        let stamp = VolumeStamp { identity: "a".into(), generation: 2, outdated: false, nonce: 7 };
         for (volume, files) in [(plain.clone(), data), (Volume { options, ..plain }, device)] {
             fs::create_dir(&files).unwrap();
             assert_eq!(read(&volume), None);

@@ -74,7 +74,7 @@ async fn write(volume: Volume, stamp: VolumeStamp) -> Result<(), VolumeError> {
     let VolumeStamp { generation, outdated, .. } = stamp;
     tracing::info!(volume = volume.name, generation, outdated, "stamping a volume");
     blocking(move || {
-        let written = stamp_file::write(&volume, stamp);
+        let written = stamp_file::write(&volume, stamp.with_nonce(rand::random()));
         written.map_err(|error| failed("stamp", Path::new(&volume.mountpoint), &error))
     })
     .await?;
