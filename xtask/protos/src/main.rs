@@ -26,7 +26,8 @@ const SECRETS: [&str; 16] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let api = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../mesh/api");
+    // Read at run time: a cached build may come from another checkout.
+    let api = Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../../mesh/api");
     let protos = api.join("proto");
     let files: io::Result<Vec<_>> =
         fs::read_dir(protos.join("shoal/v1"))?.map(|entry| entry.map(|file| file.path())).collect();
