@@ -3849,7 +3849,7 @@ pub struct UpdateDenyListRequest {
     pub add: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "2")]
     pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The named list to change. If empty, `add` applies to the default list and `remove` to all.
+    /// The named list to change. Empty means the default list.
     #[prost(string, tag = "3")]
     pub list: ::prost::alloc::string::String,
 }
@@ -10168,6 +10168,9 @@ pub struct InitRequest {
     /// The cluster's root. Unset lets the cluster create one.
     #[prost(message, optional, tag = "10")]
     pub root: ::core::option::Option<SigningCa>,
+    /// Acknowledges that the host's rules in the iptables chain DOCKER-USER do not apply to tasks.
+    #[prost(bool, tag = "11")]
+    pub ignore_docker_user: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -10204,6 +10207,9 @@ pub struct JoinClusterRequest {
     pub data_path_addr: ::prost::alloc::string::String,
     #[prost(enumeration = "NodeAvailability", tag = "6")]
     pub availability: i32,
+    /// As in InitRequest.
+    #[prost(bool, tag = "8")]
+    pub ignore_docker_user: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinClusterResponse {

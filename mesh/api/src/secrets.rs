@@ -58,7 +58,7 @@ hides! {
     InitResponse { worker_token, unlock_key; node_id, cluster_id, addr, private_addr }
     JoinClusterRequest {
         token;
-        addrs, advertise_addr, listen_addr, data_path_addr, availability
+        addrs, advertise_addr, listen_addr, data_path_addr, availability, ignore_docker_user
     }
     JoinRequest {
         token;

@@ -44,6 +44,9 @@ pub struct Args {
     /// backup. The other managers return as workers; restart fewer than half of them at a time.
     #[arg(long)]
     force_new_cluster: bool,
+    /// Proceed although the host's rules in the iptables chain DOCKER-USER will not apply to tasks.
+    #[arg(long)]
+    ignore_docker_user: bool,
     #[command(flatten)]
     spec: SpecFlags,
     /// Root CA certificate, in PEM format [default: generated].
@@ -99,6 +102,7 @@ fn request(args: Args) -> Result<InitRequest, Usage> {
         spec: Some(spec),
         force_new_cluster: args.force_new_cluster,
         root,
+        ignore_docker_user: args.ignore_docker_user,
     })
 }
 

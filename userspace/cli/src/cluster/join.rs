@@ -27,6 +27,9 @@ pub struct Args {
     /// Availability of this node: active, pause or drain.
     #[arg(long, default_value = "active", value_parser = Availability::parse)]
     availability: Availability,
+    /// Proceed although the host's rules in the iptables chain DOCKER-USER will not apply to tasks.
+    #[arg(long)]
+    ignore_docker_user: bool,
     /// Manager addresses; one is enough. DNS names are resolved again on each use.
     #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',')]
     addrs: Vec<String>,
@@ -72,6 +75,7 @@ fn request(args: Args) -> Result<JoinClusterRequest, Usage> {
         listen_addr: args.listen_addr.unwrap_or_default(),
         data_path_addr: args.data_path_addr.unwrap_or_default(),
         availability: NodeAvailability::from(args.availability).into(),
+        ignore_docker_user: args.ignore_docker_user,
     })
 }
 

@@ -99,6 +99,7 @@ async fn init(
         spec: Some(spec),
         force_new_cluster: init.force,
         root,
+        ignore_docker_user: false,
     };
     Ok(ok(&daemon.local().init(request).await?.into_inner().node_id))
 }
@@ -111,6 +112,7 @@ async fn join(State(daemon): State<Daemon>, Json(join): Json<Join>) -> Result<St
         listen_addr: listen(join.listen),
         data_path_addr: join.data_path,
         availability: word_or_default::<NodeAvailability>(&join.availability)?.into(),
+        ignore_docker_user: false,
     };
     daemon.local().join(request).await?;
     Ok(StatusCode::OK)

@@ -9,6 +9,7 @@ mod address_change;
 mod addresses;
 mod backups;
 mod cert_renewal;
+mod docker_user;
 mod fencing;
 mod init;
 mod joining;

@@ -130,7 +130,9 @@ impl Service for Local {
             ..AddressRequest::default()
         };
         let (cluster, addrs, token) = (self.cluster.clone(), request.addrs, request.token);
-        let joined = async move { cluster.join(&addrs, token.trim(), wishes).await };
+        let joined = async move {
+            cluster.join(&addrs, token.trim(), wishes, request.ignore_docker_user).await
+        };
         let record = to_its_end(joined).await?;
         Ok(Response::new(JoinClusterResponse {
             node_id: record.node_id,

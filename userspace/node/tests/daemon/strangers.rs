@@ -111,3 +111,27 @@ fn an_operators_root_is_used_or_refused_with_its_reason() {
     let token = JoinToken::parse(&hosts.token("n1", "worker")).unwrap();
     assert_eq!(token.root_digest, good.digest());
 }
+
+#[test]
+fn a_host_with_rules_in_docker_user_enters_a_cluster_only_once_they_are_acknowledged() {
+    needs_root!();
+    let hosts = Hosts::new(3);
+    let chain = |host: &str, program: &str, rule: &str| {
+        hosts.sh(host, &format!("{program} -N DOCKER-USER; {program} -A DOCKER-USER {rule}"));
+        hosts.start(host);
+    };
+    chain("n1", "iptables-nft", "-d 192.0.2.9/32 -j DROP");
+    chain("n2", "ip6tables-legacy", "-d 2001:db8::/32 -j DROP");
+    chain("n3", "iptables-nft", "-j RETURN");
+    let enters = |host: &str, command: &[&str], rule: &str| {
+        let said = hosts.fails(host, command);
+        assert!(said.contains(rule) && said.contains("--ignore-docker-user"), "{said}");
+        hosts.assert_untouched(host);
+        hosts.ok(host, &[command, &["--ignore-docker-user"]].concat());
+    };
+    enters("n1", &["init"], "-A DOCKER-USER -d 192.0.2.9/32 -j DROP");
+    let join = ["join", "--token", &hosts.token("n1", "worker"), "10.88.0.1"];
+    enters("n2", &join, "-A DOCKER-USER -d 2001:db8::/32 -j DROP");
+    // Docker's own rule restricts nothing.
+    hosts.ok("n3", &join);
+}

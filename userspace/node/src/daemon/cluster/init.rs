@@ -16,8 +16,8 @@ use shoal_transport::Credentials;
 use tokio::net::TcpListener;
 use tracing::{info, warn};
 
-use super::Cluster;
 use super::addresses::{AddressRequest, availability};
+use super::{Cluster, docker_user};
 use crate::daemon::certificates::NodeIdentity;
 use crate::daemon::manager_gateway::{Behind, LOCKED};
 use crate::daemon::state::{Phase, Record, Role};
@@ -57,6 +57,9 @@ impl Cluster {
                 anyhow::bail!(ErrorReason::Locked.error(LOCKED))
             }
             Some(record) if request.force_new_cluster => {
+                if record.phase == Phase::Restored {
+                    docker_user::check(request.ignore_docker_user).await?;
+                }
                 self.force(record, wishes, request.spec.is_some_and(|spec| spec.autolock)).await
             }
             Some(record) if record.phase == Phase::Restored => {
@@ -78,6 +81,7 @@ impl Cluster {
         wishes: AddressRequest,
     ) -> anyhow::Result<InitResponse> {
         self.ensure_inactive()?;
+        docker_user::check(request.ignore_docker_user).await?;
         let key = Key::from_seed(&rand::random());
         let record = Record {
             node_id: key.node_id(),

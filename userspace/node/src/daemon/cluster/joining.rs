@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
 use super::addresses::AddressRequest;
-use super::{Cluster, own_role};
+use super::{Cluster, docker_user, own_role};
 use crate::daemon::advertise;
 use crate::daemon::certificates::NodeIdentity;
 use crate::daemon::manager_gateway::Behind;
@@ -75,11 +75,13 @@ impl Cluster {
         addrs: &[String],
         token: &str,
         wishes: AddressRequest,
+        ignore_docker_user: bool,
     ) -> anyhow::Result<Record> {
         let _changing = self.change().await?;
         self.ensure_inactive()?;
         anyhow::ensure!(!addrs.is_empty(), "at least 1 RemoteAddr is required to join");
         JoinToken::parse(token)?;
+        docker_user::check(ignore_docker_user).await?;
         let managers: Vec<_> =
             addrs.iter().map(|addr| membership::with_port(addr.trim())).collect();
         let wishes = AddressRequest { managers: resolved(&managers).await, ..wishes };
