@@ -38,9 +38,12 @@ pub enum Verb {
     /// Remove entries from the deny list. Missing entries are ignored.
     #[command(visible_alias = "remove")]
     Rm {
-        /// Remove them only from this named list instead of from all.
+        /// Remove them from this named list instead of the default one.
         #[arg(long, value_name = "NAME", value_parser = deny_list::name)]
         list: Option<String>,
+        /// Remove them from all lists.
+        #[arg(long, conflicts_with = "list")]
+        all: bool,
         #[command(flatten)]
         networks: Networks,
     },
@@ -88,9 +91,12 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
             let (added, _) = update(client, &list.unwrap_or_default(), &networks, none).await?;
             say(&format!("{added} added, {} already denied\n", networks.len() - added));
         }
-        Verb::Rm { list, networks } => {
+        Verb::Rm { list, all, networks } => {
             let networks = networks.read()?;
-            let (_, removed) = update(client, &list.unwrap_or_default(), none, &networks).await?;
+            let removed = match all {
+                true => remove_from_all(client, &networks).await?,
+                false => remove(client, &list.unwrap_or_default(), &networks).await?,
+            };
             say(&format!("{removed} removed, {} not on the list\n", networks.len() - removed));
         }
         Verb::Replace { list, networks } => replace(client, &list, &networks.read()?).await?,
@@ -106,6 +112,34 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Ls(output) => say(&listing(&lists(client).await?).render(&output)),
     }
     Ok(())
+}
+
+/// Removes entries from one list, and returns how many it had. Warns of those that stay denied.
+async fn remove(
+    client: &Client,
+    list: &str,
+    networks: &BTreeSet<IpNetwork>,
+) -> anyhow::Result<usize> {
+    let (_, removed) = update(client, list, &BTreeSet::new(), networks).await?;
+    warn::print(lists(client).await?.iter().filter_map(|(name, entries)| {
+        let kept = entries.intersection(networks).next()?;
+        let name = if name.is_empty() { "the default list".into() } else { format!("list {name}") };
+        Some(format!("{name} still denies {kept}: `shoal deny rm --all` changes all lists"))
+    }));
+    Ok(removed)
+}
+
+/// Returns how many of the entries any list had.
+async fn remove_from_all(client: &Client, networks: &BTreeSet<IpNetwork>) -> anyhow::Result<usize> {
+    let mut removed = BTreeSet::new();
+    for (name, entries) in lists(client).await? {
+        let listed = &entries & networks;
+        if !listed.is_empty() {
+            update(client, &name, &BTreeSet::new(), &listed).await?;
+        }
+        removed.extend(listed);
+    }
+    Ok(removed.len())
 }
 
 fn listing(lists: &Lists) -> Listing {

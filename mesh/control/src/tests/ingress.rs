@@ -125,6 +125,10 @@ fn a_network_is_denied_while_any_named_list_has_it() {
     assert!(refusal(&mut bed, named("more", ip, "")).contains("named deny lists"));
     assert!(refusal(&mut bed, named("a b", ip, "")).contains("invalid deny list name"));
     bed.write(deny("", ip)).unwrap();
+    assert_eq!(counts(&bed), [(1, 32)], "the named lists keep it");
+    for number in 0..32 {
+        bed.write(named(&format!("list{number}"), "", ip)).unwrap();
+    }
     assert_eq!(counts(&bed), []);
 }
 

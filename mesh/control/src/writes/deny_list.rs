@@ -38,11 +38,9 @@ pub(crate) fn update(
         let lists = shards.entry(shard).or_insert_with(stored);
         if is_added {
             counts.added += u32::from(lists.entry(name.clone()).or_default().insert(network));
-        } else {
-            let selected = lists.iter_mut().filter(|(it, _)| name.is_empty() || *it == name);
-            let removed = selected.filter_map(|(_, it)| it.take(&network)).count();
-            counts.removed += u32::from(removed > 0);
-            entries -= removed;
+        } else if lists.get_mut(name).is_some_and(|list| list.remove(&network)) {
+            counts.removed += 1;
+            entries -= 1;
         }
     }
     if entries + counts.added as usize > MOST_DENIED {

@@ -162,6 +162,11 @@ fn a_named_deny_list_is_replaced_and_other_bans_stay() {
         prints '1 added, 2 removed, 1 unchanged' shoal deny replace drop 192.0.2.2 2001:db8::/32
         soon served
         prints 192.0.2.2/32=drop shoal deny ls --format '{{.Network}}={{.Lists}}'
+        shoal deny add 192.0.2.2 2001:db8::/32
+        prints 'list drop still denies 192.0.2.2/32' shoal deny rm 192.0.2.2
+        prints 192.0.2.2/32=drop shoal deny ls --format '{{.Network}}={{.Lists}}'
+        prints '1 removed, 1 not on the list' shoal deny rm --all 2001:db8::/32 192.0.2.3
+        fails '' grep 2001:db8 <(shoal deny ls -q)
         fails 'did you mean drop' shoal deny clear dropp
         shoal deny clear drop
         test $(shoal deny ls -q) = 192.0.2.1/32";
