@@ -1574,6 +1574,9 @@ pub struct NodeStatus {
     /// Neither the daemon nor the host has responded since a forced recovery.
     #[prost(bool, tag = "9")]
     pub missing_since_recovery: bool,
+    /// When it last became ready after it had been silent, by the leader's clock.
+    #[prost(uint64, tag = "10")]
+    pub returned_at_ns: u64,
 }
 /// The newest certificate that the cluster gave to a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -259,6 +259,12 @@ impl Node {
         (since != 0 && self.state() != NodeState::Ready).then_some(crate::time::Timestamp(since))
     }
 
+    /// When it last became ready after it had been silent.
+    #[must_use]
+    pub fn returned_at(&self) -> crate::time::Timestamp {
+        crate::time::Timestamp(self.status.as_ref().map_or(0, |status| status.returned_at_ns))
+    }
+
     /// What keeps it from running new tasks, as it said last.
     #[must_use]
     pub fn obstacle(&self) -> Obstacle {

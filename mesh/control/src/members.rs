@@ -38,7 +38,10 @@ enum Availability {
 impl Availability {
     fn of_task(draft: &Draft<'_>, task: &Task) -> Self {
         let node = draft.node(&task.node_id);
-        let steady_at = Timestamp(task.running_at_ns) + STEADY;
+        // An update watches its own tasks, as its config says.
+        let started_at = Timestamp(if task.by_update { 0 } else { task.running_at_ns });
+        // A node that has rebooted is ready before it has reported that its tasks have ended.
+        let steady_at = node.map_or(started_at, |it| it.returned_at().max(started_at)) + STEADY;
         if !is_wanted(task) {
             Self::Exited
         } else if node.is_some_and(|node| node.state() == NodeState::Down) {
@@ -49,8 +52,7 @@ impl Availability {
             Self::NotRunning
         } else if node.is_some_and(|node| node.state() != NodeState::Ready) {
             Self::NodeSilent
-        } else if steady_at > draft.now() && !task.by_update {
-            // An update watches its own tasks, as its config says.
+        } else if steady_at > draft.now() {
             Self::Young(steady_at)
         } else {
             Self::Available
@@ -65,7 +67,7 @@ impl Availability {
     fn words(self) -> &'static str {
         match self {
             Self::Available => "available",
-            Self::Young(_) => "just started",
+            Self::Young(_) => "only just back",
             Self::NotReady => "not ready",
             Self::NotRunning => "not running",
             Self::NodeSilent | Self::NodeDown => "its node is not Ready",

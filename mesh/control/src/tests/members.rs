@@ -214,3 +214,15 @@ fn a_member_that_crashes_while_an_update_waits_restarts_with_its_own_version() {
     assert_eq!(run(&mut bed, &[&node]), 2);
     assert!(!bed.all("web").iter().any(|task| has_version(task, "typo")));
 }
+
+#[test]
+fn a_member_on_a_node_that_has_just_returned_does_not_count_as_available() {
+    let mut bed = members(3);
+    let node = lose_last(&mut bed);
+    release(&mut bed, "typo");
+    bed.upgrade(&node);
+    bed.live_through(1_000, &[], &[]);
+    // Only now does the node report that its reboot has ended the task.
+    bed.report(&bed.live("web")[2].clone(), TaskState::Failed);
+    assert_eq!(run(&mut bed, &[]), 2);
+}
