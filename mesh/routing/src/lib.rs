@@ -26,8 +26,8 @@ pub use diff::Step;
 pub use directory::Directory;
 pub use local_view::{Condition, LocalView, Reach, Unhealthy};
 pub use lower::{
-    Lower, NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT, TaskLink, TaskPort, Teller,
-    Told,
+    Detachment, Lower, NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT, TaskLink,
+    TaskPort, Teller, Told,
 };
 pub use names::Names;
 pub use plan::{Gap, Plan, Problem, State};

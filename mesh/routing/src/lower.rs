@@ -25,7 +25,7 @@ use crate::plan::Plan;
 pub const EGRESS_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 2);
 
 /// A task's interface on one network, as it should be.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct TaskLink {
     /// Id of the task. It names the veth, so that a restarted daemon finds it.
     pub task_id: String,
@@ -70,6 +70,23 @@ pub struct TaskPort {
     pub host_mac: Mac,
 }
 
+/// The interfaces that a task loses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Detachment {
+    /// Id of the task.
+    pub task_id: String,
+    /// The numbers of the interfaces that stay.
+    pub kept: Vec<u8>,
+}
+
+impl Detachment {
+    /// The task loses all of its interfaces.
+    #[must_use]
+    pub fn whole(task_id: &str) -> Self {
+        Self { task_id: task_id.to_owned(), kept: Vec::new() }
+    }
+}
+
 /// What tracing reports.
 #[derive(Clone, Copy, Debug)]
 pub enum Told<'a> {
@@ -97,6 +114,11 @@ pub type BypassReader = Arc<dyn Fn() -> BypassStatus + Send + Sync>;
 ///
 /// All calls are idempotent. Errors name the map, interface or link that failed. The caller reports
 /// them and tries again with the next plan.
+///
+/// The futures of [`attach`](Self::attach) and [`detach`](Self::detach) borrow nothing, so that
+/// plans can be applied while they are pending. The caller must not let a `detach` overlap with
+/// another `detach`, an `attach` or a [`forward`](Self::forward), nor two links of one task or of
+/// one address with each other.
 pub trait Lower: Send + 'static {
     /// Why the kernel could not be made equal to what was asked.
     type Error: std::error::Error + Send + Sync + 'static;
@@ -122,6 +144,7 @@ pub trait Lower: Send + 'static {
 
     /// Compares the kernel's tables, and the host's interfaces and addresses, with the last plan,
     /// and repairs differences. Returns the number of writes. To be called about every half minute.
+    /// It first waits for pending attachments and detachments.
     fn resync(&mut self) -> impl Future<Output = Result<usize, Self::Error>> + Send {
         async { Ok(0) }
     }
@@ -129,11 +152,12 @@ pub trait Lower: Send + 'static {
     /// Creates one of a task's interfaces in `netns`: veth, address, route, neighbour entry of the
     /// gateway, MTU, and our program on the host's side. Also enables loopback. On an overlay
     /// network, port 53 of [`NAME_SERVER`] then leads to [`NAME_SERVER_PORT`] in this namespace.
+    /// An interface that is already as `link` describes it is left alone.
     fn attach(
         &mut self,
         link: &TaskLink,
         netns: BorrowedFd<'_>,
-    ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send;
+    ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send + 'static;
 
     /// Gives a forwarder one of its networks: what is delivered to it goes to `server`.
     ///
@@ -156,14 +180,12 @@ pub trait Lower: Send + 'static {
     /// The host has begun to shut down. Its processes keep the ports that they close from now on.
     fn host_shuts_down(&mut self) {}
 
-    /// Removes the interfaces of a task, even if its namespace is gone, or a forwarder.
-    ///
-    /// * `kept` - the numbers of those that stay.
+    /// Removes the interfaces of tasks, even if their namespaces are gone, and forwarders. One call
+    /// for many tasks costs less than one for each.
     fn detach(
         &mut self,
-        task_id: &str,
-        kept: &[u8],
-    ) -> impl Future<Output = Result<(), Self::Error>> + Send;
+        tasks: Vec<Detachment>,
+    ) -> impl Future<Output = Result<(), Self::Error>> + Send + 'static;
 
     /// The data plane's counters by reason, as (packets, bytes).
     ///

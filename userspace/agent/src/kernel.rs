@@ -1,5 +1,5 @@
-//! The one owner of the lower half: everything that touches the kernel's tables goes through here,
-//! one thing at a time.
+//! The one owner of the lower half: everything that touches the kernel's tables goes through here.
+//! Plans are applied one at a time, and never wait for the changes to tasks' [interfaces].
 //!
 //! Assignments become a plan, and the plan is applied; when that fails it is tried again with
 //! growing delays, and newer assignments take the failed plan's place. The plan also follows what
@@ -10,6 +10,7 @@
 
 mod bypass;
 mod frontends;
+mod interfaces;
 mod owner;
 mod routes;
 mod saved;
@@ -27,9 +28,10 @@ use shoal_loops::supervise;
 use shoal_routing::encryption::{TaskPaths, Wireguard};
 use shoal_routing::lower::Filter;
 use shoal_routing::plan::Gap;
-use shoal_routing::{Directory, LocalView, Lower, Names, TaskLink, Unhealthy};
+use shoal_routing::{Detachment, Directory, LocalView, Lower, Names, TaskLink, Unhealthy};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::interfaces::Change;
 use self::owner::{Outputs, Owner};
 pub(crate) use self::routes::Routes;
 use crate::host::layout::ROUTES;
@@ -119,11 +121,9 @@ type Answer<T> = oneshot::Sender<Result<T, KernelError>>;
 #[derive(Debug)]
 enum Command {
     Assign(Arc<Assignments>, oneshot::Sender<Result<(), Gap>>),
-    Attach(TaskLink, OwnedFd, Answer<()>),
-    Forward(TaskLink, Server, Answer<()>),
+    Change(Change, Answer<()>),
     EndSessions(String, Answer<()>),
     HostShutsDown,
-    Detach(String, Vec<u8>, Answer<()>),
     Probed(bool, Answer<()>),
     LocalBudgets(BTreeMap<String, u32>),
     Bypass(Answer<Option<BypassInfo>>),
@@ -301,12 +301,12 @@ impl Kernel {
 
     /// Gives a task one of its networks.
     pub(crate) async fn attach(&self, link: TaskLink, netns: OwnedFd) -> Result<(), KernelError> {
-        self.ask(|done| Command::Attach(link, netns, done)).await
+        self.ask(|done| Command::Change(Change::Attach(link, netns), done)).await
     }
 
     /// The same for a forwarder.
     pub(crate) async fn forward(&self, link: TaskLink, server: Server) -> Result<(), KernelError> {
-        self.ask(|done| Command::Forward(link, server, done)).await
+        self.ask(|done| Command::Change(Change::Forward(link, server), done)).await
     }
 
     /// Ends a forwarder's UDP sessions.
@@ -322,7 +322,7 @@ impl Kernel {
 
     /// Takes a task's interfaces away, but for those with the numbers in `kept`.
     pub(crate) async fn detach(&self, task_id: String, kept: Vec<u8>) -> Result<(), KernelError> {
-        self.ask(|done| Command::Detach(task_id, kept, done)).await
+        self.ask(|done| Command::Change(Change::Detach(Detachment { task_id, kept }), done)).await
     }
 
     /// Lets the lower half go once everything before is done.
@@ -336,6 +336,17 @@ impl Kernel {
         self.commands.send(command(done)).await.map_err(|_| KernelError::Stopped)?;
         answer.await.map_err(|_| KernelError::Stopped)?
     }
+}
+
+fn lower_error(error: impl std::error::Error) -> KernelError {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text.push_str(": ");
+        text.push_str(&cause.to_string());
+        source = cause.source();
+    }
+    KernelError::Lower(text)
 }
 
 #[cfg(test)]
@@ -369,16 +380,19 @@ mod tests {
             Ok(1)
         }
 
-        async fn attach(
+        fn attach(
             &mut self,
             _: &TaskLink,
             _: BorrowedFd<'_>,
-        ) -> Result<TaskPort, Self::Error> {
-            Ok(TaskPort { ifindex: 1, host_mac: [0; 6] })
+        ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send + 'static {
+            std::future::ready(Ok(TaskPort { ifindex: 1, host_mac: [0; 6] }))
         }
 
-        async fn detach(&mut self, _: &str, _: &[u8]) -> Result<(), Self::Error> {
-            Ok(())
+        fn detach(
+            &mut self,
+            _: Vec<Detachment>,
+        ) -> impl Future<Output = Result<(), Self::Error>> + Send + 'static {
+            std::future::ready(Ok(()))
         }
 
         fn counters(&self) -> Result<Counters, Self::Error> {

@@ -261,7 +261,7 @@ mod tests {
 
     use async_trait::async_trait;
     use shoal_api::LogOptions;
-    use shoal_routing::{Lower, Plan, TaskLink, TaskPort};
+    use shoal_routing::{Detachment, Lower, Plan, TaskLink, TaskPort};
 
     use super::*;
     use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, RunState};
@@ -327,15 +327,18 @@ mod tests {
         async fn resync(&mut self) -> Result<usize, Self::Error> {
             Ok(0)
         }
-        async fn attach(
+        fn attach(
             &mut self,
             _: &TaskLink,
             _: BorrowedFd<'_>,
-        ) -> Result<TaskPort, Self::Error> {
-            Ok(TaskPort { ifindex: 1, host_mac: [0; 6] })
+        ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send + 'static {
+            std::future::ready(Ok(TaskPort { ifindex: 1, host_mac: [0; 6] }))
         }
-        async fn detach(&mut self, _: &str, _: &[u8]) -> Result<(), Self::Error> {
-            Ok(())
+        fn detach(
+            &mut self,
+            _: Vec<Detachment>,
+        ) -> impl Future<Output = Result<(), Self::Error>> + Send + 'static {
+            std::future::ready(Ok(()))
         }
         fn counters(&self) -> Result<Counters, Self::Error> {
             Ok(Counters::new())

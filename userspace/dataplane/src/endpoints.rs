@@ -2,25 +2,39 @@
 //! gateway, our program on the host's side, and the entry in `ENDPOINTS`.
 //!
 //! The host's side is named after the task and carries the task's id as its alias, so that a
-//! restarted daemon finds it again.
+//! restarted daemon finds it again. The alias of the task's side is its [`stamp`].
+//!
+//! The kernel takes milliseconds for many of these requests, and does the work in the thread that
+//! sends them. Each attachment and detachment therefore has a thread and sockets of its own, and
+//! holds no lock that a plan needs.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsFd as _, BorrowedFd};
+use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
-use shoal_datapath::abi::{Address, EGRESS, Endpoint, FORWARDER, Mac};
+use parking_lot::Mutex;
+use shoal_datapath::abi::{Address, EGRESS, Endpoint, FORWARDER, Mac, TaskKey, programs};
 use shoal_datapath::wire::ip::WITHIN;
 use shoal_routing::keys::address_bytes;
-use shoal_routing::{TaskLink, TaskPort};
+use shoal_routing::{Detachment, TaskLink, TaskPort};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
-use crate::attach::links::{program_on, task_link};
+use crate::attach::links::{Links, program_on, sweep_task_links, task_link};
+use crate::bpf::pins::Pins;
+use crate::bpf_maps::endpoints::EndpointTables;
+use crate::bpf_maps::task_flows::TaskFlows;
 use crate::error::Error;
 use crate::host::loopback::LOOPBACK;
 use crate::host::mtu::Mtus;
 use crate::host::net::{Interface, Net, TaskSide, failed};
 use crate::load::Dataplane;
+use crate::options::Options;
 
 /// Name of an interface as the task sees it.
 fn task_interface(link: &TaskLink) -> String {
@@ -51,105 +65,58 @@ impl Ended {
     }
 }
 
+/// What the data plane shares with the threads that attach and detach tasks.
+pub(crate) struct Endpoints {
+    options: Options,
+    pins: Pins,
+    links: Arc<Mutex<Links>>,
+    pub(crate) tables: Mutex<EndpointTables>,
+    flows: Mutex<TaskFlows>,
+    /// Each of those threads holds a receiver.
+    threads: watch::Sender<()>,
+}
+
 impl Dataplane {
-    pub(crate) async fn attach_task(
-        &mut self,
+    pub(crate) fn attach_task(
+        &self,
         link: &TaskLink,
         netns: BorrowedFd<'_>,
-    ) -> Result<TaskPort, Error> {
-        if link.address.is_ipv4() != link.gateway.is_ipv4() {
-            return Err(Error::Family { address: link.address, gateway: link.gateway });
-        }
-        let inside = Net::open_in(netns).map_err(Error::io("enter the task's namespace"))?;
-        let name = self.options.veth_name(&link.task_id, link.interface);
-        let (host, held) = match self.held_veth(&name, link, &inside).await? {
-            Some(host) => (host, true),
-            None => (self.add_veth(&name, link, netns).await?, false),
-        };
-        let host_mac = host.mac.ok_or_else(|| Error::Missing { interface: host.name.clone() })?;
-        let port = TaskPort { ifindex: host.index, host_mac };
-
-        // The program before the interface is up: no packet passes by it. Another release's goes on
-        // with that release's flows until all change over.
-        if !(held && self.changing_over) {
-            let program = program_on(link.vni);
-            self.links.lock().put_tc(program, &task_link(&name), &host)?;
-        }
-        self.links.lock().lead_to_names(netns)?;
-        if held {
-            self.drop_endpoints_of(host.index, Some(link.mac), &mut Ended::default())?;
-        }
-        self.net.set_up(host.index).await.map_err(failed(&name, "set the link up"))?;
-        let address6 = configure(&inside, link, host_mac, self.mtus(link)).await?;
-        let endpoint = Endpoint {
-            address: address_bytes(link.address),
-            ifindex: host.index,
-            gateway: host_mac,
-            vni: link.vni,
-            prefix: address6.map(prefix).unwrap_or_default(),
-            flags: if link.egress { EGRESS } else { 0 },
-            ..Endpoint::default()
-        };
-        self.tables.put_published(link.mac, &link.published)?;
-        // Only backends are connected to; and a task runs without figures rather than not at all.
-        if link.backend != 0
-            && let Err(error) = self.tables.count_connections(&endpoint, !held)
-        {
-            warn!(%error, task.id = %link.task_id, "the task's connections are not counted");
-        }
-        self.tables.put_endpoint(link.mac, endpoint.with_backend(link.backend))?;
-        info!(
-            task.id = %link.task_id, interface = %name, address = %link.address, vni = link.vni,
-            "task attached"
-        );
-        Ok(port)
+    ) -> impl Future<Output = Result<TaskPort, Error>> + use<> {
+        let (mtus, changing_over) = (self.mtus(link), self.changing_over);
+        let (link, netns) = (link.clone(), netns.try_clone_to_owned());
+        self.in_background(async move |endpoints, net| {
+            let netns = netns.map_err(Error::io("keep the task's namespace open"))?;
+            endpoints.attach(net, (&link, mtus), netns.as_fd(), changing_over).await
+        })
     }
 
-    pub(crate) async fn detach_task(&mut self, task_id: &str, kept: &[u8]) -> Result<(), Error> {
-        let kept: Vec<_> = kept.iter().map(|it| self.options.veth_name(task_id, *it)).collect();
-        let all = self.net.interfaces().await?;
-        let own = all.iter().filter(|it| self.options.is_of_task(task_id, &it.name, &it.alias));
-        let own: Vec<Interface> = own.filter(|it| !kept.contains(&it.name)).cloned().collect();
-        let mut ended = Ended::default();
-        if own.is_empty() {
-            self.drop_forwarder(task_id, &mut ended)?;
-        }
-        for host in own {
-            self.drop_endpoints_of(host.index, None, &mut ended)?;
-            self.net.remove(host.index).await?;
-            self.pins.remove_links(&task_link(&host.name), &[])?;
-        }
-        // After the interfaces: no packet makes a new one then.
-        self.drop_flows_of(ended)?;
-        // Also where the interfaces went with the task's namespace.
-        self.sweep_endpoints().await
+    pub(crate) fn detach_tasks(
+        &self,
+        tasks: Vec<Detachment>,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
+        self.in_background(async move |endpoints, net| endpoints.detach(net, &tasks).await)
     }
 
-    /// The task's veth if it is there and right; one that is ours and wrong is removed.
-    async fn held_veth(
-        &mut self,
-        name: &str,
-        link: &TaskLink,
-        inside: &Net,
-    ) -> Result<Option<Interface>, Error> {
-        let Some(host) = self.net.by_name(name).await? else { return Ok(None) };
-        let alias = self.options.alias(&link.task_id, link.interface);
-        if !host.alias.is_empty() && host.alias != alias {
-            return Err(Error::Taken { interface: name.into(), alias: host.alias });
-        }
-        let task = inside.by_name(&task_interface(link)).await?;
-        let right = task.is_some_and(|task| {
-            host.alias == alias
-                && task.mac == Some(link.mac)
-                && task.peer == Some(host.index)
-                && host.peer == Some(task.index)
+    /// Starts `work` on another thread, where it runs to its end even if the future is dropped.
+    fn in_background<T, W>(&self, work: W) -> impl Future<Output = Result<T, Error>> + use<T, W>
+    where
+        T: Send + 'static,
+        W: AsyncFnOnce(&Endpoints, &Net) -> Result<T, Error> + Send + 'static,
+    {
+        let (endpoints, busy) = (Arc::clone(&self.endpoints), self.endpoints.threads.subscribe());
+        let thread = spawn_blocking(move || {
+            let _busy = busy;
+            // On the daemon's runtime, the sockets would block threads that apply plans.
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
+            runtime.map_err(Error::io("wait for netlink sockets"))?.block_on(async {
+                let net = Net::open().map_err(Error::io("open a netlink socket"))?;
+                work(&endpoints, &net).await
+            })
         });
-        if right {
-            return Ok(Some(host));
+        async {
+            let ended = thread.await.map_err(io::Error::from);
+            ended.map_err(Error::io("change a task's interfaces"))?
         }
-        self.drop_endpoints_of(host.index, None, &mut Ended::default())?;
-        self.net.remove(host.index).await?;
-        Ok(None)
     }
 
     /// What a task answers to clients must also fit the uplink that leads to them.
@@ -162,36 +129,197 @@ impl Dataplane {
         let paths = self.wanted.as_ref().and_then(|plan| plan.encryption.task_paths());
         Mtus::of(link, carried, self.options.data_path_addr.is_ipv4(), paths)
     }
+}
+
+impl Endpoints {
+    pub(crate) fn new(
+        options: Options,
+        pins: Pins,
+        links: Arc<Mutex<Links>>,
+        (tables, flows): (EndpointTables, TaskFlows),
+    ) -> Self {
+        let (tables, flows) = (Mutex::new(tables), Mutex::new(flows));
+        Self { options, pins, links, tables, flows, threads: watch::Sender::new(()) }
+    }
+
+    /// Waits until no task is being attached or detached. Whatever goes through all interfaces
+    /// must do so first, or it would take a half-made one for a leftover.
+    pub(crate) async fn settled(&self) {
+        self.threads.closed().await;
+    }
+
+    /// * `changing_over` - whether the maps of another release still forward.
+    async fn attach(
+        &self,
+        net: &Net,
+        (link, mtus): (&TaskLink, Mtus),
+        netns: BorrowedFd<'_>,
+        changing_over: bool,
+    ) -> Result<TaskPort, Error> {
+        if link.address.is_ipv4() != link.gateway.is_ipv4() {
+            return Err(Error::Family { address: link.address, gateway: link.gateway });
+        }
+        let inside = Net::open_in(netns).map_err(Error::io("enter the task's namespace"))?;
+        let name = self.options.veth_name(&link.task_id, link.interface);
+        let held = self.held_veth(net, &name, link, &inside).await?;
+        let is_held = held.is_some();
+        let Veth { host, task } = match held {
+            Some(veth) => veth,
+            None => self.add_veth((net, &inside), &name, (link, mtus), netns).await?,
+        };
+        let host_mac = host.mac.ok_or_else(|| Error::Missing { interface: host.name.clone() })?;
+        let port = TaskPort { ifindex: host.index, host_mac };
+
+        let stamp = stamp(link, mtus);
+        let is_intact = host.up && task.up && mtus.task.is_none_or(|mtu| mtu == task.mtu);
+        let known = self.tables.lock().endpoint(link.mac).filter(|it| it.ifindex == host.index);
+        if let Some(known) = known.filter(|_| is_intact && task.alias.starts_with(&stamp)) {
+            self.put_entries(link, &port, known.prefix, false)?;
+            debug!(task.id = %link.task_id, interface = %name, "the task's interface is unchanged");
+            return Ok(port);
+        }
+        let set_stamp = async |stamp| {
+            inside.set_alias(task.index, stamp).await.map_err(failed(&task.name, "set its alias"))
+        };
+        if !task.alias.is_empty() {
+            set_stamp("").await?;
+        }
+
+        // The program before the interface is up: no packet passes by it. Another release's goes on
+        // with that release's flows until all change over.
+        if !(is_held && changing_over) {
+            let program = self.links.lock().lend(program_on(link.vni))?;
+            program.put_tc(&task_link(&name), &host)?;
+        }
+        // It leads the task's questions to its name server, if it has one.
+        let program = self.links.lock().lend(programs::NAMES_TC)?;
+        program.put_on_loopback(netns)?;
+        if is_held {
+            let is_stale = |mac, it: &Endpoint| it.ifindex == host.index && mac != link.mac;
+            self.drop_endpoints(is_stale, &mut Ended::default())?;
+        }
+        net.set_up(host.index).await.map_err(failed(&name, "set the link up"))?;
+        let address6 = configure(&inside, &task, link, host_mac, mtus).await?;
+        self.put_entries(link, &port, address6.map(prefix).unwrap_or_default(), !is_held)?;
+        set_stamp(&stamp).await?;
+        info!(
+            task.id = %link.task_id, interface = %name, address = %link.address, vni = link.vni,
+            "task attached"
+        );
+        Ok(port)
+    }
+
+    /// Writes what the maps say of an interface. Packets are delivered to it from then on.
+    fn put_entries(
+        &self,
+        link: &TaskLink,
+        port: &TaskPort,
+        prefix: [u8; 12],
+        is_new: bool,
+    ) -> Result<(), Error> {
+        let endpoint = Endpoint {
+            address: address_bytes(link.address),
+            ifindex: port.ifindex,
+            gateway: port.host_mac,
+            vni: link.vni,
+            prefix,
+            flags: if link.egress { EGRESS } else { 0 },
+            ..Endpoint::default()
+        };
+        let mut tables = self.tables.lock();
+        tables.put_published(link.mac, &link.published)?;
+        // Only backends are connected to; and a task runs without figures rather than not at all.
+        if link.backend != 0
+            && let Err(error) = tables.count_connections(&endpoint, is_new)
+        {
+            warn!(%error, task.id = %link.task_id, "the task's connections are not counted");
+        }
+        tables.put_endpoint(link.mac, endpoint.with_backend(link.backend))
+    }
+
+    /// Lists the interfaces once and walks the flow tables once, however many tasks there are.
+    async fn detach(&self, net: &Net, tasks: &[Detachment]) -> Result<(), Error> {
+        let all = self.interfaces(net).await?;
+        let (mut unwanted, mut ended) = (BTreeSet::new(), Ended::default());
+        for Detachment { task_id, kept } in tasks {
+            let kept: Vec<_> = kept.iter().map(|it| self.options.veth_name(task_id, *it)).collect();
+            let own = all.iter().filter(|it| self.options.is_of_task(task_id, &it.name, &it.alias));
+            let own: Vec<_> =
+                own.filter(|it| !kept.contains(&it.name)).map(|it| it.index).collect();
+            if own.is_empty() {
+                self.drop_forwarder(task_id, &mut ended)?;
+            }
+            unwanted.extend(own);
+        }
+        self.drop_endpoints(|_, it| unwanted.contains(&it.ifindex), &mut ended)?;
+        // The flows must go even if one interface stays: nothing else remembers whose they were.
+        let mut removed = Ok(());
+        for index in &unwanted {
+            removed = removed.and(net.remove(*index).await);
+        }
+        let stays =
+            |it: &Interface| self.options.is_alias(&it.alias) && !unwanted.contains(&it.index);
+        // After the interfaces: no packet makes a new flow then. It also finds the interfaces that
+        // went with their namespace.
+        self.sweep_but(&all.into_iter().filter(stays).collect::<Vec<_>>(), ended)?;
+        removed
+    }
+
+    /// The task's veth if it is there and right; one that is ours and wrong is removed.
+    async fn held_veth(
+        &self,
+        net: &Net,
+        name: &str,
+        link: &TaskLink,
+        inside: &Net,
+    ) -> Result<Option<Veth>, Error> {
+        let Some(host) = net.by_name(name).await? else { return Ok(None) };
+        let alias = self.options.alias(&link.task_id, link.interface);
+        if !host.alias.is_empty() && host.alias != alias {
+            return Err(Error::Taken { interface: name.into(), alias: host.alias });
+        }
+        let task = inside.by_name(&task_interface(link)).await?.filter(|task| {
+            host.alias == alias
+                && task.mac == Some(link.mac)
+                && task.peer == Some(host.index)
+                && host.peer == Some(task.index)
+        });
+        if let Some(task) = task {
+            return Ok(Some(Veth { host, task }));
+        }
+        self.drop_endpoints(|_, it| it.ifindex == host.index, &mut Ended::default())?;
+        net.remove(host.index).await?;
+        Ok(None)
+    }
 
     async fn add_veth(
         &self,
+        (net, inside): (&Net, &Net),
         name: &str,
-        link: &TaskLink,
+        (link, mtus): (&TaskLink, Mtus),
         netns: BorrowedFd<'_>,
-    ) -> Result<Interface, Error> {
-        let mtu = self.mtus(link).host;
+    ) -> Result<Veth, Error> {
         let task = TaskSide { netns, name: &task_interface(link), mac: link.mac };
-        self.net.add_veth(name, mtu, &task).await.map_err(failed(name, "create it"))?;
-        let missing = || Error::Missing { interface: name.into() };
-        let host = self.net.by_name(name).await?.ok_or_else(missing)?;
+        net.add_veth(name, mtus.host, &task).await.map_err(failed(name, "create it"))?;
+        let host = existing(net, name).await?;
         let alias = self.options.alias(&link.task_id, link.interface);
-        self.net.set_alias(host.index, &alias).await.map_err(failed(name, "set its alias"))?;
-        if let Err(error) = self.net.no_own_address(host.index).await {
+        net.set_alias(host.index, &alias).await.map_err(failed(name, "set its alias"))?;
+        if let Err(error) = net.no_own_address(host.index).await {
             warn!(%error, interface = name, "failed to disable IPv6 address generation on the host veth");
         }
-        Ok(host)
+        Ok(Veth { host, task: existing(inside, task.name).await? })
     }
 
-    /// * `ended` - gets what the interface stood for.
-    fn drop_endpoints_of(
-        &mut self,
-        ifindex: u32,
-        but: Option<Mac>,
+    /// * `ended` - gets what the endpoints stood for.
+    fn drop_endpoints(
+        &self,
+        is_unwanted: impl Fn(Mac, &Endpoint) -> bool,
         ended: &mut Ended,
     ) -> Result<(), Error> {
-        for (mac, endpoint) in self.tables.endpoints() {
-            if endpoint.ifindex == ifindex && Some(mac) != but {
-                self.tables.drop_endpoint(mac)?;
+        let mut tables = self.tables.lock();
+        for (mac, endpoint) in tables.endpoints() {
+            if is_unwanted(mac, &endpoint) {
+                tables.drop_endpoint(mac)?;
                 ended.add(mac, &endpoint);
             }
         }
@@ -201,17 +329,17 @@ impl Dataplane {
     /// Forgets what ended tasks' clients addressed: the next task of such an address may belong to
     /// another service, and its packets to those clients would leave under the old one's port. So
     /// it is with what the tasks themselves asked of external networks.
-    fn drop_flows_of(&mut self, mut ended: Ended) -> Result<(), Error> {
-        for (mac, endpoint) in self.tables.endpoints() {
+    fn drop_flows_of(&self, mut ended: Ended) -> Result<(), Error> {
+        for (mac, endpoint) in self.tables.lock().endpoints() {
             ended.clients.remove(&(endpoint.vni, endpoint.address));
             ended.leavers.remove(&mac);
         }
         let (mut clients, mut outside) = (0, 0);
         if !ended.clients.is_empty() {
-            clients = self.tables.drop_flows(&ended.clients)?;
+            clients = self.flows.lock().drop_flows(&ended.clients)?;
         }
         if !ended.leavers.is_empty() {
-            outside = self.tables.drop_snat(&ended.leavers)?;
+            outside = self.flows.lock().drop_snat(&ended.leavers)?;
         }
         if clients + outside > 0 {
             debug!(clients, outside, "removed the flows of terminated tasks");
@@ -219,34 +347,40 @@ impl Dataplane {
         Ok(())
     }
 
-    /// Removes what refers to interfaces of tasks that are gone.
-    pub(crate) async fn sweep_endpoints(&mut self) -> Result<(), Error> {
-        let ours = self.task_interfaces().await?;
-        let mut ended = Ended::default();
-        for (mac, endpoint) in self.tables.endpoints() {
-            let is_there = match endpoint.ifindex {
-                FORWARDER => self.is_forwarder(mac, &endpoint),
-                index => ours.iter().any(|interface| interface.index == index),
-            };
-            if !is_there {
-                self.tables.drop_endpoint(mac)?;
-                ended.add(mac, &endpoint);
+    /// Removes what refers to interfaces of tasks that are gone, once all have
+    /// [settled](Self::settled).
+    pub(crate) async fn sweep(&self, net: &Net) -> Result<(), Error> {
+        self.sweep_but(&self.task_interfaces(net).await?, Ended::default())
+    }
+
+    /// * `ours` - the interfaces that are there.
+    /// * `ended` - endpoints that were removed already, and whose flows were not.
+    fn sweep_but(&self, ours: &[Interface], mut ended: Ended) -> Result<(), Error> {
+        let indexes: BTreeSet<u32> = ours.iter().map(|interface| interface.index).collect();
+        let forwarders = self.tables.lock().forwarders.all();
+        let is_gone = |mac, endpoint: &Endpoint| match endpoint.ifindex {
+            // A later forwarder may have taken its address.
+            FORWARDER => {
+                let key = TaskKey::new(endpoint.vni, &endpoint.address);
+                forwarders.get(&key).is_none_or(|it| it.mac != mac)
             }
-        }
+            index => !indexes.contains(&index),
+        };
+        self.drop_endpoints(is_gone, &mut ended)?;
         self.drop_flows_of(ended)?;
-        self.links.lock().sweep_tasks(&ours)
+        sweep_task_links(&self.pins, ours)
     }
 
     /// Takes the tasks over that another release attached, as they still are: whoever attached them
     /// may ask for them only after the first plan.
-    pub(crate) fn adopt_endpoints(&mut self, tasks: &[Interface]) {
+    pub(crate) fn adopt(&self, tasks: &[Interface]) {
         let known = |endpoint: &Endpoint| {
             endpoint.ifindex == FORWARDER
                 || tasks.iter().any(|interface| {
                     interface.index == endpoint.ifindex && interface.mac == Some(endpoint.gateway)
                 })
         };
-        match self.tables.adopt_endpoints(&self.pins.old_maps(), known) {
+        match self.tables.lock().adopt_endpoints(&self.pins.old_maps(), known) {
             Ok(tasks) => debug!(tasks, "adopted tasks of another release"),
             Err(error) => {
                 warn!(%error, "failed to adopt the previous release's endpoints; tasks will be reattached");
@@ -255,13 +389,40 @@ impl Dataplane {
     }
 
     /// The host's sides of all tasks' veths.
-    pub(crate) async fn task_interfaces(&self) -> Result<Vec<Interface>, Error> {
-        let known = self.tables.endpoints().into_values().map(|endpoint| endpoint.ifindex);
-        let known = known.filter(|index| *index != FORWARDER);
-        let mut all = completed(&self.net, self.net.interfaces().await?, known.collect()).await?;
+    pub(crate) async fn task_interfaces(&self, net: &Net) -> Result<Vec<Interface>, Error> {
+        let mut all = self.interfaces(net).await?;
         all.retain(|interface| self.options.is_alias(&interface.alias));
         Ok(all)
     }
+
+    /// The host's interfaces, among them every one that has an endpoint.
+    async fn interfaces(&self, net: &Net) -> Result<Vec<Interface>, Error> {
+        let known = self.tables.lock().endpoints().into_values().map(|endpoint| endpoint.ifindex);
+        let known = known.filter(|index| *index != FORWARDER).collect();
+        completed(net, net.interfaces().await?, known).await
+    }
+}
+
+/// Both ends of a task's interface.
+struct Veth {
+    host: Interface,
+    task: Interface,
+}
+
+/// Says which release has set an interface up, and for which link. It is removed before the first
+/// change and written after the last, so an interface that has it needs no work.
+///
+/// The MTUs that follow encryption come last. A daemon without a plan does not know them yet, and
+/// its stamp is then a prefix of the complete one.
+fn stamp(link: &TaskLink, mtus: Mtus) -> String {
+    let mut hasher = DefaultHasher::new();
+    (env!("CARGO_PKG_VERSION"), env!("SHOAL_OBJECT_DIGEST"), link, mtus.host).hash(&mut hasher);
+    let encrypted = mtus.task.map(|mtu| format!("{mtu}/{}/", mtus.ipv4_route.unwrap_or(mtu)));
+    format!("shoal/{:016x}/{}", hasher.finish(), encrypted.unwrap_or_default())
+}
+
+async fn existing(net: &Net, name: &str) -> Result<Interface, Error> {
+    net.by_name(name).await?.ok_or_else(|| Error::Missing { interface: name.into() })
 }
 
 /// A listing that changes while the kernel writes it may leave some out: asks for those by index.
@@ -295,15 +456,14 @@ fn beside(network: Ipv6Addr, address: Ipv4Addr) -> Ipv6Addr {
 /// it. That is no reason to run no task, which by IPv4 is reached as well.
 async fn configure(
     inside: &Net,
+    eth: &Interface,
     link: &TaskLink,
     gateway_mac: Mac,
     mtus: Mtus,
 ) -> Result<Option<Ipv6Addr>, Error> {
-    let missing = |interface: &str| Error::Missing { interface: interface.into() };
-    let lo = inside.by_name(LOOPBACK).await?.ok_or_else(|| missing(LOOPBACK))?;
+    let lo = existing(inside, LOOPBACK).await?;
     inside.set_up(lo.index).await.map_err(failed(LOOPBACK, "set the link up"))?;
-    let name = &task_interface(link);
-    let eth = inside.by_name(name).await?.ok_or_else(|| missing(name))?;
+    let name = &eth.name;
     if let Some(mtu) = mtus.task.filter(|mtu| *mtu != eth.mtu) {
         inside.set_mtu(eth.index, mtu).await.map_err(failed(name, "set its MTU"))?;
     }

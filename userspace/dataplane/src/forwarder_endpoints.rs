@@ -1,12 +1,12 @@
 //! Forwarders: endpoints without an interface, whose packets go to an external backend.
 
-use shoal_datapath::abi::{Endpoint, FORWARDER, Forwarder, Mac, TaskKey};
+use shoal_datapath::abi::{Endpoint, FORWARDER, Forwarder, TaskKey};
 use shoal_routing::TaskLink;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::lower::Server;
 use shoal_routing::ring::mix;
 
-use crate::endpoints::{Ended, prefix};
+use crate::endpoints::{Ended, Endpoints, prefix};
 use crate::error::Error;
 use crate::load::Dataplane;
 
@@ -36,37 +36,34 @@ impl Dataplane {
             prefix: link.address6.map(prefix).unwrap_or_default(),
             ..Endpoint::default()
         };
-        let is_new =
-            self.tables.forwarders.put(TaskKey::new(link.vni, &endpoint.address), forwarder)?;
-        self.tables.count_connections(&endpoint, is_new)?;
-        self.tables.put_endpoint(link.mac, endpoint.with_backend(link.backend))
-    }
-
-    /// False if a later forwarder has taken its address.
-    pub(crate) fn is_forwarder(&self, mac: Mac, endpoint: &Endpoint) -> bool {
-        let forwarder = self.tables.forwarders.get(TaskKey::new(endpoint.vni, &endpoint.address));
-        forwarder.is_some_and(|it| it.mac == mac)
+        let mut tables = self.endpoints.tables.lock();
+        let is_new = tables.forwarders.put(TaskKey::new(link.vni, &endpoint.address), forwarder)?;
+        tables.count_connections(&endpoint, is_new)?;
+        tables.put_endpoint(link.mac, endpoint.with_backend(link.backend))
     }
 
     pub(crate) fn drop_sessions(&mut self, task_id: &str) -> Result<(), Error> {
-        let mut own = self.tables.forwarders.all();
+        let mut own = self.endpoints.tables.lock().forwarders.all();
         own.retain(|_, it| it.task == digest(task_id));
         self.tables.drop_sessions(|task| own.contains_key(&task))
     }
+}
 
+impl Endpoints {
     /// Removes a task's entries, if it is a forwarder. The next sweep removes its bindings.
-    pub(crate) fn drop_forwarder(&mut self, task_id: &str, ended: &mut Ended) -> Result<(), Error> {
-        let all = self.tables.forwarders.all().into_iter();
+    pub(crate) fn drop_forwarder(&self, task_id: &str, ended: &mut Ended) -> Result<(), Error> {
+        let mut tables = self.tables.lock();
+        let all = tables.forwarders.all().into_iter();
         for (task, Forwarder { mac, .. }) in all.filter(|(_, it)| it.task == digest(task_id)) {
             // After a partition, the MAC may be a later task's.
             let is_its = |it: &Endpoint| {
                 it.ifindex == FORWARDER && TaskKey::new(it.vni, &it.address) == task
             };
-            if let Some(endpoint) = self.tables.endpoints().remove(&mac).filter(is_its) {
-                self.tables.drop_endpoint(mac)?;
+            if let Some(endpoint) = tables.endpoint(mac).filter(is_its) {
+                tables.drop_endpoint(mac)?;
                 ended.add(mac, &endpoint);
             }
-            self.tables.forwarders.remove(task)?;
+            tables.forwarders.remove(task)?;
         }
         Ok(())
     }

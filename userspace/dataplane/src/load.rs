@@ -21,7 +21,7 @@ use shoal_routing::keys::address_bytes;
 use tokio::task::JoinSet;
 use tracing::{debug, info};
 
-use crate::attach::links::{Links, program_on, task_link};
+use crate::attach::links::{Links, Tc, program_on, task_link};
 use crate::attach::uplinks::{OF_UPLINKS, Uplinks};
 use crate::attach::xdp_trial;
 use crate::bpf::kernel_release::has_gso_decap_fix;
@@ -30,12 +30,15 @@ use crate::bpf::pins::Pins;
 use crate::bpf::traced::{Loading, Tracing};
 use crate::bpf_maps::address_links::AddressLinks;
 use crate::bpf_maps::addresses::Addresses;
+use crate::bpf_maps::endpoints::EndpointTables;
 use crate::bpf_maps::maps::take;
 use crate::bpf_maps::meter::MapMeter;
 use crate::bpf_maps::nodes::Nodes;
 use crate::bpf_maps::own_ports::{HostPorts, Shortage};
 use crate::bpf_maps::tables::Tables;
+use crate::bpf_maps::task_flows::TaskFlows;
 use crate::bypass::Bypass;
+use crate::endpoints::Endpoints;
 use crate::error::{Error, LoadError};
 use crate::floating::{self, FloatingIps};
 use crate::host::host_checks::HostChecks;
@@ -60,6 +63,7 @@ const HOST_LINK: &str = "host-tc";
 pub struct Dataplane {
     pub(crate) options: Options,
     pub(crate) tables: Tables,
+    pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) meter: Arc<MapMeter>,
     pub(crate) neighbours: Neighbours,
     pub(crate) floating: FloatingIps,
@@ -67,6 +71,8 @@ pub struct Dataplane {
     pub(crate) bypass: Bypass,
     pub(crate) net: Net,
     pub(crate) links: Arc<Mutex<Links>>,
+    /// How programs are attached, as of the last time that all were.
+    tc: Option<Tc>,
     pub(crate) uplinks: Arc<Uplinks>,
     /// What the kernel holds; unknown at first and after a failed write.
     pub(crate) held: Option<Plan>,
@@ -153,7 +159,12 @@ impl Dataplane {
         let address_links = AddressLinks::new(take(&mut ebpf, maps::ADDRESS_LINKS)?);
         let addresses = Addresses::new(own, sources, address_links, &options);
         let known = (settings, addresses, other_routes, host_ports);
+        let of_tasks = (
+            EndpointTables::take(&mut ebpf, &pins.maps())?,
+            TaskFlows::take(&mut ebpf, &pins.maps())?,
+        );
         let links = Arc::new(Mutex::new(Links::new(ebpf, pins.clone(), &options)));
+        let endpoints = Endpoints::new(options.clone(), pins.clone(), Arc::clone(&links), of_tasks);
         // In an upgrade, a task that starts before the first plan gets the new programs already.
         links.lock().put_stages()?;
         let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, data_path);
@@ -174,10 +185,12 @@ impl Dataplane {
             ports: Ports::new(options.host_listeners.clone(), std::time::Instant::now()),
             options,
             tables,
+            endpoints: Arc::new(endpoints),
             meter: Arc::new(MapMeter::open(&pins.maps())?),
             neighbours,
             net,
             links,
+            tc: None,
             uplinks,
             held: None,
             wanted: None,
@@ -217,14 +230,15 @@ impl Dataplane {
     /// Attaches every program, swapping those that are attached: stages, tasks and tunnel first, so
     /// that no packet comes in before it could be delivered. Returns how many were not attached.
     pub(crate) async fn attach_all(&mut self) -> Result<usize, LoadError> {
+        self.endpoints.settled().await;
         self.links.lock().put_stages()?;
-        let tasks = self.task_interfaces().await?;
+        let tasks = self.endpoints.task_interfaces(&self.net).await?;
         if self.changing_over {
-            self.adopt_endpoints(&tasks);
+            self.endpoints.adopt(&tasks);
         }
-        self.sweep_endpoints().await?;
-        self.tables.repair_endpoint_cache()?;
-        let endpoints = self.tables.endpoints();
+        self.endpoints.sweep(&self.net).await?;
+        self.endpoints.tables.lock().repair_endpoint_cache()?;
+        let endpoints = self.endpoints.tables.lock().endpoints();
         let mut anew = 0;
         for interface in tasks {
             let link = task_link(&interface.name);
@@ -253,6 +267,7 @@ impl Dataplane {
         anew += attach(programs::HOST_TC, HOST_LINK, &host)?;
         loopback::open(&self.pins);
         anew += self.uplinks.attach(&self.net).await?;
+        self.tc = self.links.lock().tc();
         if self.changing_over {
             self.tables.flows.enable(true)?;
             self.pins.forget_old()?;
@@ -283,7 +298,7 @@ impl Dataplane {
     }
 
     pub(crate) fn chosen(&self) -> Vec<(String, String)> {
-        let tc = self.links.lock().tc().map_or("not attached yet", crate::attach::links::Tc::word);
+        let tc = self.tc.map_or("not attached yet", Tc::word);
         let [uplinks, xdp, replies] = self.uplinks.chosen();
         let pairs = [
             ("xdp", xdp),

@@ -14,7 +14,7 @@ use shoal_routing::lower::{
     BypassReader, Filter, FloatingReport, ProbeResponses, Server, Watchdog,
 };
 use shoal_routing::meter::Meter;
-use shoal_routing::{Lower, Plan, TaskLink, TaskPort, Teller};
+use shoal_routing::{Detachment, Lower, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
 use crate::attach::xdp_trial;
@@ -81,12 +81,13 @@ impl Lower for Dataplane {
     }
 
     async fn resync(&mut self) -> Result<usize, Error> {
+        self.endpoints.settled().await;
         let attached = self.refresh_interfaces().await.map_err(plain)?;
         xdp_trial::prepare_next_boot(&self.pins, &self.uplinks);
         if attached > 0 {
             warn!(attached, "reattached BPF programs that were detached");
         }
-        self.sweep_endpoints().await?;
+        self.endpoints.sweep(&self.net).await?;
         if let Some(sweep) = self.tables.bindings.sweep() {
             let meter = Arc::clone(&self.meter);
             // Neither a plan nor the daemon's exit must wait for it. The next resync tries again.
@@ -110,8 +111,12 @@ impl Lower for Dataplane {
         Ok(attached + steps)
     }
 
-    async fn attach(&mut self, link: &TaskLink, netns: BorrowedFd<'_>) -> Result<TaskPort, Error> {
-        self.attach_task(link, netns).await
+    fn attach(
+        &mut self,
+        link: &TaskLink,
+        netns: BorrowedFd<'_>,
+    ) -> impl Future<Output = Result<TaskPort, Error>> + Send + 'static {
+        self.attach_task(link, netns)
     }
 
     fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), Error> {
@@ -126,8 +131,11 @@ impl Lower for Dataplane {
         self.ports.shut_down(Instant::now());
     }
 
-    async fn detach(&mut self, task_id: &str, kept: &[u8]) -> Result<(), Error> {
-        self.detach_task(task_id, kept).await
+    fn detach(
+        &mut self,
+        tasks: Vec<Detachment>,
+    ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
+        self.detach_tasks(tasks)
     }
 
     fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Error> {

@@ -1,7 +1,7 @@
 //! The loop that holds the lower half: it turns assignments and the node's own findings into plans,
 //! applies them, and serves the commands of [`Kernel`](super::Kernel).
 
-use std::os::fd::AsFd;
+use std::future::ready;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,10 @@ use shoal_routing::{Lower, Names, State};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
+use super::interfaces::Interfaces;
 use super::routes::Routes;
 use super::saved::Saved;
-use super::{Answer, Command, Health, KernelError, Nodes, RingOwners, Setup, bypass};
+use super::{Answer, Command, Health, Nodes, RingOwners, Setup, bypass, lower_error};
 use crate::backoff::Backoff;
 use crate::traces::Traces;
 
@@ -78,6 +79,7 @@ pub(super) struct Owner<L> {
     retry_at: Option<Instant>,
     /// When the kernel is compared with the plan next; not before a plan was applied.
     resync_at: Option<Instant>,
+    interfaces: Interfaces,
     traces: Traces,
     starting: Option<StartingTraces>,
 }
@@ -100,6 +102,7 @@ impl<L: Lower> Owner<L> {
             recalled: false,
             retry_at: None,
             resync_at: None,
+            interfaces: Interfaces::default(),
             traces: Traces::default(),
             starting: None,
         }
@@ -111,7 +114,12 @@ impl<L: Lower> Owner<L> {
         let start = Instant::now();
         let mut look_at = start + CHECK_INTERVAL;
         loop {
-            let (retry_at, resync_at, save_at) = (self.retry_at, self.resync_at, self.saved.due());
+            let (retry_at, save_at) = (self.retry_at, self.saved.due());
+            // Not while a newer plan is tried again: the old one is not to be repaired.
+            let resync_at = self.resync_at.filter(|_| retry_at.is_none());
+            // A resync would wait for running changes, and plans with it. So they end first.
+            let may_change = resync_at.is_none_or(|at| at > Instant::now());
+            let (is_idle, can_start) = (self.interfaces.is_idle(), self.interfaces.can_start());
             tokio::select! {
                 // Clients wait for the first two, however many commands do.
                 biased;
@@ -123,9 +131,8 @@ impl<L: Lower> Owner<L> {
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                     self.apply().await;
                 }
-                // Not while a newer plan is tried again: the old one is not to be repaired.
                 () = sleep_until(resync_at.unwrap_or_else(Instant::now)),
-                    if resync_at.is_some() && retry_at.is_none() =>
+                    if resync_at.is_some() && is_idle =>
                 {
                     self.resync().await;
                 }
@@ -140,8 +147,10 @@ impl<L: Lower> Owner<L> {
                     look_at = Instant::now() + CHECK_INTERVAL;
                 }
                 Some(()) = prepared(self.starting.as_mut()) => self.start_traces().await,
+                Some(()) = self.interfaces.ended() => {}
                 command = inbox.recv() => match command {
                     Some(Command::Stop(done)) => {
+                        self.interfaces.finish(&mut self.lower).await;
                         self.stop_tracing().await;
                         self.saved.flush(&self.state).await;
                         drop(self.lower);
@@ -152,6 +161,7 @@ impl<L: Lower> Owner<L> {
                     Some(command) => self.serve(command).await,
                     None => return End::Told,
                 },
+                () = ready(()), if can_start && may_change => self.interfaces.start(&mut self.lower),
             }
         }
     }
@@ -176,21 +186,11 @@ impl<L: Lower> Owner<L> {
                 }
                 let _ = done.send(taken);
             }
-            Command::Attach(link, netns, done) => {
-                let result = self.lower.attach(&link, netns.as_fd()).await;
-                let _ = done.send(result.map(drop).map_err(lower_error));
-            }
-            Command::Forward(link, server, done) => {
-                let _ = done.send(self.lower.forward(&link, server).map_err(lower_error));
-            }
+            Command::Change(change, done) => self.interfaces.push(change, done),
             Command::EndSessions(task_id, done) => {
                 let _ = done.send(self.lower.end_sessions(&task_id).map_err(lower_error));
             }
             Command::HostShutsDown => self.lower.host_shuts_down(),
-            Command::Detach(task_id, kept, done) => {
-                let result = self.lower.detach(&task_id, &kept).await;
-                let _ = done.send(result.map_err(lower_error));
-            }
             Command::Probed(carries_foreign, done) => {
                 let result = self.lower.probed(carries_foreign).await;
                 self.tell();
@@ -444,15 +444,4 @@ fn ring_owners(state: &State) -> RingOwners {
         rings.extend(u16::try_from(number));
     }
     owners
-}
-
-fn lower_error(error: impl std::error::Error) -> KernelError {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    KernelError::Lower(text)
 }

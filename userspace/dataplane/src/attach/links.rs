@@ -51,13 +51,26 @@ impl Tc {
 #[derive(Debug)]
 pub(crate) struct Links {
     ebpf: Ebpf,
+    hooks: TcHooks,
+    xdp: XdpLinks,
+}
+
+/// One TC program, ready to be attached.
+pub(crate) struct LentProgram {
+    name: &'static str,
+    program: SchedClassifier,
+    hooks: TcHooks,
+}
+
+/// How TC programs are attached, and where their links are pinned.
+#[derive(Clone, Debug)]
+struct TcHooks {
     pins: Pins,
     mode: TcMode,
     /// Our clsact filter's place.
     handle: TcHandle,
     /// What the first attachment found out.
     tc: Option<Tc>,
-    xdp: XdpLinks,
 }
 
 /// What came of an uplink.
@@ -74,7 +87,7 @@ impl Links {
     pub(crate) fn new(ebpf: Ebpf, pins: Pins, options: &Options) -> Self {
         let handle = clsact_handle(options);
         let xdp = XdpLinks::new(pins.clone());
-        Self { ebpf, pins, mode: options.tc, handle, tc: None, xdp }
+        Self { ebpf, hooks: TcHooks { pins, mode: options.tc, handle, tc: None }, xdp }
     }
 
     /// From now on, attaches these programs, and gives back those that it attached until now.
@@ -83,7 +96,7 @@ impl Links {
     }
 
     pub(crate) fn tc(&self) -> Option<Tc> {
-        self.tc
+        self.hooks.tc
     }
 
     pub(crate) fn xdp(&mut self) -> &mut XdpLinks {
@@ -92,7 +105,8 @@ impl Links {
 
     /// Puts the stages where hooks look for them. Must precede every attachment of a hook.
     pub(crate) fn put_stages(&mut self) -> Result<(), Error> {
-        let mut map: ProgramArray<MapData> = maps::open(&self.pins.maps().join(STAGES), STAGES)?;
+        let mut map: ProgramArray<MapData> =
+            maps::open(&self.hooks.pins.maps().join(STAGES), STAGES)?;
         for (index, name) in tail_calls() {
             let program = classifier(&mut self.ebpf, name)?;
             let cause = |cause| Error::Program { name: name.to_owned(), cause };
@@ -109,13 +123,13 @@ impl Links {
         interface: &Interface,
     ) -> Result<bool, Error> {
         let new = self.put_tc(program, name, interface)?;
-        self.pins.remove_links(name, &[interface.index])?;
+        self.hooks.pins.remove_links(name, &[interface.index])?;
         Ok(new)
     }
 
     /// Removes the pinned links of this name, whose interface is gone.
     pub(crate) fn forget(&self, name: &str) -> Result<(), Error> {
-        self.pins.remove_links(name, &[])
+        self.hooks.pins.remove_links(name, &[])
     }
 
     /// Puts a TC program on an interface's ingress, instead of the one that the last process put
@@ -126,9 +140,80 @@ impl Links {
         name: &str,
         interface: &Interface,
     ) -> Result<bool, Error> {
+        self.hooks.put_tc((program, classifier(&mut self.ebpf, program)?), name, interface)
+    }
+
+    /// A handle of its own to a program. Attaching waits for the kernel, and with this handle
+    /// nobody else waits for `self` meanwhile.
+    pub(crate) fn lend(&mut self, name: &'static str) -> Result<LentProgram, Error> {
+        let info = classifier(&mut self.ebpf, name)?.info();
+        let program = info.and_then(|info| SchedClassifier::from_program_info(info, name.into()));
+        let program = program.map_err(|cause| Error::Program { name: name.to_owned(), cause })?;
+        Ok(LentProgram { name, program, hooks: self.hooks.clone() })
+    }
+
+    /// Puts an uplink's programs on an interface.
+    ///
+    /// * `mode` - `None` where XDP is not considered.
+    /// * `must` - native XDP that is asked for and refused is an error. Else TC does its work.
+    pub(crate) fn attach_uplink(
+        &mut self,
+        mode: Option<XdpMode>,
+        must: bool,
+        uplink: &Interface,
+    ) -> Result<Attached, LoadError> {
+        let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
+        let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
+        let (xdp, new_xdp) = match mode.filter(|_| !uplink.is_l3) {
+            Some(mode) => self.xdp.attach(&self.ebpf, (mode, must), uplink)?,
+            None => ("off", false),
+        };
+        Ok(Attached { xdp, new: usize::from(new_tc) + usize::from(new_xdp) })
+    }
+
+    /// Takes uplinks' programs from all interfaces but these, by index.
+    ///
+    /// * `others` - interfaces that may have what no pin tells of.
+    pub(crate) fn leave_uplinks<'a>(
+        &mut self,
+        uplinks: &[u32],
+        others: impl Iterator<Item = &'a Interface>,
+    ) -> Result<(), Error> {
+        self.hooks.pins.remove_links(UPLINK_TC, uplinks)?;
+        self.xdp.leave(uplinks)?;
+        others.for_each(|interface| release(&self.hooks.pins, interface, self.hooks.handle));
+        Ok(())
+    }
+}
+
+impl LentProgram {
+    /// See [`Links::put_tc`].
+    pub(crate) fn put_tc(mut self, name: &str, interface: &Interface) -> Result<bool, Error> {
+        self.hooks.put_tc((self.name, &mut self.program), name, interface)
+    }
+
+    /// Puts the program on the loopback of a task.
+    ///
+    /// Always as a filter: it goes with the task's namespace, where a link's pin would stay.
+    pub(crate) fn put_on_loopback(self, netns: BorrowedFd<'_>) -> Result<(), Error> {
+        let Self { name, mut program, hooks } = self;
+        let attached =
+            sys::in_netns(netns, || Ok(attach_clsact(&mut program, LOOPBACK, hooks.handle)));
+        let attached = attached.map_err(Error::io("enter the task's namespace"))?;
+        let interface = LOOPBACK.to_owned();
+        attached.map(drop).map_err(|cause| Error::Attach { program: name, interface, cause })
+    }
+}
+
+impl TcHooks {
+    fn put_tc(
+        &mut self,
+        (program, classifier): (&'static str, &mut SchedClassifier),
+        name: &str,
+        interface: &Interface,
+    ) -> Result<bool, Error> {
         let attach_failed =
             |cause: Cause| Error::Attach { program, interface: interface.name.clone(), cause };
-        let classifier = classifier(&mut self.ebpf, program)?;
         let pins = &self.pins;
         let by_tcx = match (self.tc, self.mode) {
             (Some(Tc::Clsact), _) | (None, TcMode::Clsact) => None,
@@ -155,20 +240,6 @@ impl Links {
             self.tc = Some(Tc::Clsact);
             Ok(new)
         }
-    }
-
-    /// Puts the program on a task's loopback that leads its questions to its name server, if it has
-    /// one.
-    ///
-    /// Always as a filter: it goes with the task's namespace, where a link's pin would stay.
-    pub(crate) fn lead_to_names(&mut self, netns: BorrowedFd<'_>) -> Result<(), Error> {
-        let program = programs::NAMES_TC;
-        let classifier = classifier(&mut self.ebpf, program)?;
-        let attached =
-            sys::in_netns(netns, || Ok(attach_clsact(classifier, LOOPBACK, self.handle)));
-        let attached = attached.map_err(Error::io("enter the task's namespace"))?;
-        let interface = LOOPBACK.to_owned();
-        attached.map(drop).map_err(|cause| Error::Attach { program, interface, cause })
     }
 
     fn attach_tcx(
@@ -203,52 +274,19 @@ impl Links {
         link.pin(&pin)?;
         Ok(true)
     }
+}
 
-    /// Puts an uplink's programs on an interface.
-    ///
-    /// * `mode` - `None` where XDP is not considered.
-    /// * `must` - native XDP that is asked for and refused is an error. Else TC does its work.
-    pub(crate) fn attach_uplink(
-        &mut self,
-        mode: Option<XdpMode>,
-        must: bool,
-        uplink: &Interface,
-    ) -> Result<Attached, LoadError> {
-        let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
-        let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
-        let (xdp, new_xdp) = match mode.filter(|_| !uplink.is_l3) {
-            Some(mode) => self.xdp.attach(&self.ebpf, (mode, must), uplink)?,
-            None => ("off", false),
-        };
-        Ok(Attached { xdp, new: usize::from(new_tc) + usize::from(new_xdp) })
-    }
-
-    /// Takes uplinks' programs from all interfaces but these, by index.
-    ///
-    /// * `others` - interfaces that may have what no pin tells of.
-    pub(crate) fn leave_uplinks<'a>(
-        &mut self,
-        uplinks: &[u32],
-        others: impl Iterator<Item = &'a Interface>,
-    ) -> Result<(), Error> {
-        self.pins.remove_links(UPLINK_TC, uplinks)?;
-        self.xdp.leave(uplinks)?;
-        others.for_each(|interface| release(&self.pins, interface, self.handle));
-        Ok(())
-    }
-
-    /// Removes the pinned links of tasks whose interface is not among these.
-    pub(crate) fn sweep_tasks(&self, interfaces: &[Interface]) -> Result<(), Error> {
-        for pin in self.pins.link_names()? {
-            if let Some((of, index)) = split_pin_name(&pin)
-                && let Some(name) = of.strip_prefix("task-")
-                && !interfaces.iter().any(|known| known.name == name && known.index == index)
-            {
-                self.pins.remove_link(&pin)?;
-            }
+/// Removes the pinned links of tasks whose interface is not among these.
+pub(crate) fn sweep_task_links(pins: &Pins, interfaces: &[Interface]) -> Result<(), Error> {
+    for pin in pins.link_names()? {
+        if let Some((of, index)) = split_pin_name(&pin)
+            && let Some(name) = of.strip_prefix("task-")
+            && !interfaces.iter().any(|known| known.index == index && known.name == name)
+        {
+            pins.remove_link(&pin)?;
         }
-        Ok(())
     }
+    Ok(())
 }
 
 /// Name of the pinned link of a task's interface, without its index.

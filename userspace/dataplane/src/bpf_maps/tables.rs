@@ -5,36 +5,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
-use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::sync::Arc;
 
 use aya::Ebpf;
-use aya::maps::{
-    Array, HashMap, IterableMap, Map, MapData, PerCpuArray, PerCpuHashMap, PerCpuValues,
-};
-use aya::util::nr_cpus;
+use aya::maps::{Array, HashMap, MapData, PerCpuArray};
 use parking_lot::Mutex;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{
-    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Config, Connections, Counters, Endpoint,
-    EndpointKey, FLOATING, FRONTENDS_MAX, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Mac, Peer,
-    PeerKey, Published, RING_SIZE, SERVES, Slot, SnatEntry, SnatKey, TaskKey, maps, ring_key,
+    Address, BACKENDS_MAX, BIG_RING_SIZE, Backend, Config, Counters, FLOATING, FRONTENDS_MAX,
+    Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer, PeerKey, RING_SIZE, SERVES, Slot, TaskKey, maps,
+    ring_key,
 };
 use shoal_datapath::lb::search_budget::session_budget;
-use shoal_datapath::wire::ip::{mapped, unmapped};
 use shoal_routing::Plan;
 use shoal_routing::encryption::Encryption;
-use shoal_routing::keys::address_bytes;
 use shoal_routing::lower::ProbeResponses;
 
 use crate::bpf::sys;
 use crate::bpf_maps::bindings::Bindings;
-use crate::bpf_maps::endpoint_cache::EndpointCache;
 use crate::bpf_maps::flow_table::FlowTable;
-use crate::bpf_maps::forwarders::Forwarders;
 use crate::bpf_maps::inner_maps::{Backends, GrowingHash, SearchPins, ServiceCounters};
-use crate::bpf_maps::maps::{by_reason, failed, fd, gone, io_failed, open, remove, take};
+use crate::bpf_maps::maps::{by_reason, failed, fd, io_failed, open, take};
 use crate::bpf_maps::rings::Rings;
 use crate::bpf_maps::screening::Screening;
 use crate::error::Error;
@@ -52,18 +44,10 @@ pub(crate) struct Tables {
     search_budgets: Array<MapData, u64>,
     search_pins: SearchPins,
     backends: Backends,
-    endpoints: HashMap<MapData, EndpointKey, Endpoint>,
-    endpoint_cache: EndpointCache,
-    connections: PerCpuHashMap<MapData, TaskKey, Connections>,
     peers: GrowingHash<PeerKey, Peer>,
     /// Only to be read here: see `addresses`.
     serving: HashMap<MapData, Address, u32>,
     pub(crate) flows: FlowTable,
-    /// LRU maps; aya has one type for both kinds.
-    snat: HashMap<MapData, SnatKey, SnatEntry>,
-    snat_unanswered: HashMap<MapData, SnatKey, SnatEntry>,
-    published: GrowingHash<u64, Published>,
-    pub(crate) forwarders: Forwarders,
     pub(crate) bindings: Bindings,
     pub(crate) settings: Settings,
     counters: PerCpuArray<MapData, Counters>,
@@ -93,11 +77,6 @@ impl Settings {
     }
 }
 
-/// Key of a task in `ENDPOINTS`.
-pub(crate) fn endpoint_key(mac: Mac) -> EndpointKey {
-    EndpointKey { mac, pad: [0; 2] }
-}
-
 impl Tables {
     /// Takes the maps out of the object, whose pins are in the directory `pins`.
     pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
@@ -109,16 +88,9 @@ impl Tables {
             search_budgets: take(ebpf, maps::SEARCH_BUDGETS)?,
             search_pins: SearchPins::take_over(pins)?,
             backends: Backends::take_over(pins)?,
-            endpoints: take(ebpf, maps::ENDPOINTS)?,
-            endpoint_cache: EndpointCache(take(ebpf, maps::ENDPOINT_CACHE)?),
-            connections: take(ebpf, maps::CONNECTIONS)?,
             peers: GrowingHash::take_over(pins, maps::PEERS)?,
             serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
             flows: FlowTable::open(pins)?,
-            snat: take(ebpf, maps::SNAT)?,
-            snat_unanswered: take(ebpf, maps::SNAT_UNANSWERED)?,
-            published: GrowingHash::take_over(pins, maps::PUBLISHED)?,
-            forwarders: Forwarders::open(pins)?,
             bindings: Bindings::take_over(pins)?,
             settings: Settings(Arc::new(Mutex::new(take(ebpf, maps::CONFIG)?))),
             counters: take(ebpf, maps::COUNTERS)?,
@@ -239,68 +211,6 @@ impl Tables {
         self.rings.drop(&[key])
     }
 
-    pub(crate) fn put_endpoint(&mut self, mac: Mac, endpoint: Endpoint) -> Result<(), Error> {
-        let key = endpoint_key(mac);
-        self.endpoint_cache.remove(mac)?;
-        self.endpoints.insert(key, endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
-        self.endpoint_cache.add(mac, endpoint)
-    }
-
-    pub(crate) fn repair_endpoint_cache(&mut self) -> Result<(), Error> {
-        self.endpoint_cache.repair(&self.endpoints())
-    }
-
-    /// Gives an endpoint its connection counters.
-    ///
-    /// * `is_new` - they start from zero even if an earlier task of that address has left some.
-    pub(crate) fn count_connections(
-        &mut self,
-        endpoint: &Endpoint,
-        is_new: bool,
-    ) -> Result<(), Error> {
-        let task = TaskKey::new(endpoint.vni, &endpoint.address);
-        if !is_new && self.connections.get(&task, 0).is_ok() {
-            return Ok(());
-        }
-        let cpus = nr_cpus().map_err(|(_, error)| io_failed(maps::CONNECTIONS)(error))?;
-        let zeros = PerCpuValues::try_from(vec![Connections::default(); cpus]);
-        let zeros = zeros.map_err(io_failed(maps::CONNECTIONS))?;
-        self.connections.insert(task, zeros, 0).map_err(failed(maps::CONNECTIONS))
-    }
-
-    pub(crate) fn drop_endpoint(&mut self, mac: Mac) -> Result<(), Error> {
-        if let Ok(Endpoint { vni, address, .. }) = self.endpoints.get(&endpoint_key(mac), 0) {
-            gone(self.connections.remove(&TaskKey::new(vni, &address)), maps::CONNECTIONS)?;
-        }
-        self.endpoint_cache.remove(mac)?;
-        remove(&mut self.endpoints, &endpoint_key(mac), maps::ENDPOINTS)?;
-        let is_its =
-            |owner: &u64| SnatEntry { owner: *owner, ..SnatEntry::default() }.task().0 == mac;
-        let owners = self.published.entries()?.into_iter().map(|(owner, _)| owner);
-        owners.filter(is_its).try_for_each(|owner| self.published.remove(&owner))
-    }
-
-    /// * `ports` - as in [`TaskLink::published`](shoal_routing::TaskLink::published).
-    pub(crate) fn put_published(
-        &mut self,
-        task: Mac,
-        ports: &[(u16, u16, Option<IpAddr>)],
-    ) -> Result<(), Error> {
-        let mut ports = ports.to_vec();
-        // Of several for one port, the first counts, and one on all addresses comes first.
-        ports.sort_by_key(|(.., ip)| ip.is_some());
-        let mut entries = BTreeMap::new();
-        for (own, port, ip) in ports {
-            let new =
-                Published { port: port.to_be(), is_bound: ip.is_some().into(), ..<_>::default() };
-            let entry = entries.entry(SnatEntry::owner(task, own.to_be())).or_insert(new);
-            if let Some(ip) = ip.filter(|_| entry.port == new.port && entry.is_bound != 0) {
-                entry.addresses[usize::from(ip.is_ipv6())] = address_bytes(ip);
-            }
-        }
-        entries.into_iter().try_for_each(|(owner, entry)| self.published.insert(owner, entry))
-    }
-
     pub(crate) fn put_peer(&mut self, key: PeerKey, peer: Peer) -> Result<(), Error> {
         self.peers.insert(key, peer)
     }
@@ -309,64 +219,10 @@ impl Tables {
         self.peers.remove(key)
     }
 
-    /// The local tasks by MAC.
-    pub(crate) fn endpoints(&self) -> BTreeMap<Mac, Endpoint> {
-        self.endpoints.iter().filter_map(Result::ok).map(|(key, value)| (key.mac, value)).collect()
-    }
-
-    /// Takes over the tasks that another release's maps hold and `right` knows. A task that is
-    /// there already stays as it is.
-    pub(crate) fn adopt_endpoints(
-        &mut self,
-        pins: &Path,
-        right: impl Fn(&Endpoint) -> bool,
-    ) -> Result<usize, Error> {
-        let data =
-            MapData::from_pin(pins.join(maps::ENDPOINTS)).map_err(failed(maps::ENDPOINTS))?;
-        let map = Map::from_map_data(data).map_err(failed(maps::ENDPOINTS))?;
-        // Of another size, they cannot be read.
-        let old: HashMap<MapData, EndpointKey, Endpoint> =
-            map.try_into().map_err(failed(maps::ENDPOINTS))?;
-        let mut adopted = 0;
-        for (key, endpoint) in old.iter().filter_map(Result::ok) {
-            if right(&endpoint) && self.endpoints.get(&key, 0).is_err() {
-                self.endpoints.insert(key, endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
-                adopted += 1;
-            }
-        }
-        Ok(adopted)
-    }
-
-    /// Forgets all flows of these tasks, by network and address, and says how many there were.
-    pub(crate) fn drop_flows(&mut self, tasks: &BTreeSet<(u32, Address)>) -> Result<usize, Error> {
-        // By IPv6, too: that address ends in the IPv4 one.
-        self.flows.remove(|key| tasks.contains(&(key.protocol >> 8, mapped(unmapped(&key.task)))))
-    }
-
     /// Forgets the UDP flows of some tasks.
     pub(crate) fn drop_sessions(&mut self, of: impl Fn(TaskKey) -> bool) -> Result<(), Error> {
         let udp = u32::from(shoal_datapath::wire::protocol::UDP);
         self.flows.remove(|key| key.protocol & 0xff == udp && of(TaskKey::of(key))).map(drop)
-    }
-
-    /// Forgets all flows of these tasks to external networks, and says how many there were.
-    pub(crate) fn drop_snat(&mut self, tasks: &BTreeSet<Mac>) -> Result<usize, Error> {
-        let mut dropped = 0;
-        let both =
-            [(&mut self.snat_unanswered, maps::SNAT_UNANSWERED), (&mut self.snat, maps::SNAT)];
-        for (map, name) in both {
-            let mut theirs = Vec::new();
-            sys::walk_hash::<SnatKey, SnatEntry>(map.map().fd().as_fd(), |keys, flows| {
-                let all = keys.iter().zip(flows);
-                theirs.extend(
-                    all.filter(|(_, flow)| tasks.contains(&flow.task().0)).map(|(key, _)| *key),
-                );
-            })
-            .map_err(io_failed(name))?;
-            theirs.iter().try_for_each(|flow| remove(map, flow, name))?;
-            dropped += theirs.len();
-        }
-        Ok(dropped)
     }
 
     /// Reads `PROBES`, also after the tables are dropped.

@@ -13,7 +13,7 @@ use aya::programs::{SchedClassifier, TcAttachType};
 use nix::net::if_::InterfaceFlags;
 use shoal_datapath::abi::{Config, maps};
 use shoal_dataplane::{Dataplane, Options, TcMode, XdpMode};
-use shoal_routing::Lower;
+use shoal_routing::{Detachment, Lower};
 
 /// A host whose uplink has no native XDP.
 fn without_native_xdp() -> Host {
@@ -209,7 +209,7 @@ fn a_process_killed_at_any_moment_leaves_what_the_next_one_repairs() {
                 let mut dataplane = load(&options).await;
                 dataplane.attach(&task_seven, inside.as_fd()).await.unwrap();
                 dataplane.apply(plan).await.unwrap();
-                dataplane.detach(&task_seven.task_id, &[]).await.unwrap();
+                dataplane.detach(vec![Detachment::whole(&task_seven.task_id)]).await.unwrap();
             }
         });
     }

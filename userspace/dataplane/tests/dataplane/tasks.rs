@@ -6,12 +6,12 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use crate::common::{BlockOn as _, Host, load, names, pinned, programs_on, task, until};
+use crate::common::{BlockOn as _, Host, load, names, pinned, plan, programs_on, task, until};
 use aya::maps::{HashMap, MapData};
 use shoal_datapath::abi::{Endpoint, EndpointKey, Flow, FlowKey, maps};
 use shoal_dataplane::TcMode;
 use shoal_routing::keys::address_bytes;
-use shoal_routing::{Lower, NAME_SERVER, NAME_SERVER_PORT, TaskLink};
+use shoal_routing::{Detachment, Lower, NAME_SERVER, NAME_SERVER_PORT, TaskLink};
 
 #[test]
 fn a_task_gets_its_interface_and_loses_it() {
@@ -61,13 +61,83 @@ fn a_task_gets_its_interface_and_loses_it() {
             let mut dataplane = load(&host.options).await;
             assert_eq!(dataplane.attach(&link, inside.fd()).await.unwrap(), port);
 
-            dataplane.detach(&link.task_id, &[]).await.unwrap();
+            dataplane.detach(vec![Detachment::whole(&link.task_id)]).await.unwrap();
             assert!(endpoints().get(&key, 0).is_err());
             assert!(!host.ns.sh("ip -br link").contains("shv"));
             assert!(!inside.sh("ip -br link").contains("eth0"));
-            dataplane.detach(&link.task_id, &[]).await.unwrap();
+            dataplane.detach(vec![Detachment::whole(&link.task_id)]).await.unwrap();
         });
     }
+}
+
+#[test]
+fn after_a_restart_only_an_interface_that_has_changed_is_set_up_again() {
+    needs_root!();
+    let (host, inside) = (Host::alone(), Netns::anonymous());
+    host.ns.block_on(|| async {
+        let mut link = task(7, 1).link();
+        load(&host.options).await.attach(&link, inside.fd()).await.unwrap();
+        let mut dataplane = load(&host.options).await;
+        // Setting the interface up replaces the route, and so removes this mark.
+        let mut is_set_up_again = async |link: &TaskLink, fault: &dyn Fn()| {
+            inside.sh("ip route replace default via 10.0.0.1 dev eth0 onlink advmss 1000");
+            fault();
+            dataplane.attach(link, inside.fd()).await.unwrap();
+            let routes = inside.sh("ip -4 route");
+            assert!(routes.contains("default via 10.0.0.1"), "{routes}");
+            !routes.contains("advmss")
+        };
+        assert!(!is_set_up_again(&link, &|| ()).await);
+        assert!(is_set_up_again(&link, &|| drop(host.ns.sh("ip link set shvtask7 down"))).await);
+        assert!(is_set_up_again(&link, &|| drop(inside.sh("ip link set eth0 down"))).await);
+        // As an earlier release leaves it, or a daemon that was killed halfway.
+        assert!(is_set_up_again(&link, &|| drop(inside.sh("ip link set eth0 alias ''"))).await);
+        let key = EndpointKey { mac: link.mac, pad: [0; 2] };
+        let remove_endpoint = || {
+            let mut endpoints: HashMap<MapData, EndpointKey, Endpoint> =
+                pinned(host.pin_dir(), maps::ENDPOINTS).try_into().unwrap();
+            endpoints.remove(&key).unwrap();
+        };
+        assert!(is_set_up_again(&link, &remove_endpoint).await);
+        link.routes_by_source = true;
+        assert!(is_set_up_again(&link, &|| ()).await);
+        assert!(!is_set_up_again(&link, &|| ()).await);
+    });
+}
+
+#[test]
+fn tasks_are_attached_beside_plans_and_repairs_and_detached_together() {
+    needs_root!();
+    let host = Host::alone();
+    let tasks: Vec<_> = (2..18).map(|number| task(number, 1)).collect();
+    let inside: Vec<_> = tasks.iter().map(|_| Netns::anonymous()).collect();
+    let counts = || {
+        let endpoints: HashMap<MapData, EndpointKey, Endpoint> =
+            pinned(host.pin_dir(), maps::ENDPOINTS).try_into().unwrap();
+        let pins = names(&host.pin_dir().join("links"));
+        let pins = pins.iter().filter(|pin| pin.starts_with("task-")).count();
+        [host.ns.sh("ip -br link").matches("shv").count(), endpoints.keys().count(), pins]
+    };
+    host.ns.block_on(|| async {
+        let mut dataplane = load(&host.options).await;
+        let mut attaching = Vec::new();
+        for (task, ns) in tasks.iter().zip(&inside) {
+            attaching.push(tokio::spawn(dataplane.attach(&task.link(), ns.fd())));
+        }
+        dataplane.apply(&plan(1, 1, &tasks)).await.unwrap();
+        assert_eq!(dataplane.resync().await.unwrap(), 0, "it sees no half-made interface");
+        assert_eq!(counts(), [tasks.len(); 3]);
+        for attached in attaching {
+            attached.await.unwrap().unwrap();
+        }
+
+        let mut all: Vec<_> =
+            tasks.iter().map(|task| Detachment::whole(&task.link().task_id)).collect();
+        all[0].kept = vec![0];
+        dataplane.detach(all).await.unwrap();
+        assert_eq!(counts(), [1; 3]);
+        assert_eq!(programs_on("shvtask2").len(), 1);
+    });
 }
 
 #[test]
@@ -82,7 +152,7 @@ fn a_networks_limit_of_packets_holds_and_none_is_larger_than_the_uplink_carries(
             dataplane.attach(&link, inside.fd()).await.unwrap();
             let interface = inside.sh("ip link show eth0");
             assert!(interface.contains(expected), "{interface}");
-            dataplane.detach(&link.task_id, &[]).await.unwrap();
+            dataplane.detach(vec![Detachment::whole(&link.task_id)]).await.unwrap();
         }
     });
 }
@@ -108,7 +178,7 @@ fn a_task_goes_without_ipv6_where_the_kernel_or_the_interface_has_none() {
                 pinned(host.pin_dir(), maps::ENDPOINTS).try_into().unwrap();
             let key = EndpointKey { mac: link.mac, pad: [0; 2] };
             assert_eq!(endpoints.get(&key, 0).unwrap().prefix, [0; 12]);
-            dataplane.detach(&link.task_id, &[]).await.unwrap();
+            dataplane.detach(vec![Detachment::whole(&link.task_id)]).await.unwrap();
         }
     });
 }
@@ -173,7 +243,7 @@ fn a_task_whose_namespace_died_leaves_nothing() {
             _ => Ok(()),
         })
         .await;
-        dataplane.detach(&link.task_id, &[]).await.unwrap();
+        dataplane.detach(vec![Detachment::whole(&link.task_id)]).await.unwrap();
         let endpoints: HashMap<MapData, EndpointKey, Endpoint> =
             pinned(host.pin_dir(), maps::ENDPOINTS).try_into().unwrap();
         assert_eq!(endpoints.keys().count(), 0);
@@ -215,7 +285,7 @@ fn the_overflowed_flows_of_an_ended_task_are_forgotten_and_no_others() {
         // The table may forget a few by itself.
         let most = each * 9 / 10..=each;
 
-        dataplane.detach(&seven.task_id, &[]).await.unwrap();
+        dataplane.detach(vec![Detachment::whole(&seven.task_id)]).await.unwrap();
         assert_eq!(left(&seven), 0);
         assert!(most.contains(&left(&eight)) && most.contains(&left(&stranger)));
 

@@ -1,11 +1,12 @@
 //! A kernel in memory.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use shoal_routing::{Lower, Plan, TaskLink, TaskPort};
+use shoal_routing::{Detachment, Lower, Plan, TaskLink, TaskPort};
 
 /// What the kernel was asked, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,23 +50,32 @@ impl Lower for Memory {
         Ok(1)
     }
 
-    async fn attach(&mut self, link: &TaskLink, netns: BorrowedFd<'_>) -> Result<TaskPort, No> {
+    fn attach(
+        &mut self,
+        link: &TaskLink,
+        netns: BorrowedFd<'_>,
+    ) -> impl Future<Output = Result<TaskPort, No>> + Send + 'static {
         let mut held = self.0.lock();
         if held.attach_failures > 0 {
             held.attach_failures -= 1;
-            return Err(No);
+            return ready(Err(No));
         }
         let inode = nix::sys::stat::fstat(netns).expect("the namespace is open").st_ino;
         held.events.push(Event::Attached(link.task_id.clone()));
         held.links.insert(link.task_id.clone(), (link.clone(), inode));
-        Ok(TaskPort { ifindex: 1, host_mac: [2, 0, 0, 0, 0, 1] })
+        ready(Ok(TaskPort { ifindex: 1, host_mac: [2, 0, 0, 0, 0, 1] }))
     }
 
-    async fn detach(&mut self, task_id: &str, _: &[u8]) -> Result<(), No> {
+    fn detach(
+        &mut self,
+        tasks: Vec<Detachment>,
+    ) -> impl Future<Output = Result<(), No>> + Send + 'static {
         let mut held = self.0.lock();
-        held.events.push(Event::Detached(task_id.to_owned()));
-        held.links.remove(task_id);
-        Ok(())
+        for Detachment { task_id, .. } in tasks {
+            held.links.remove(&task_id);
+            held.events.push(Event::Detached(task_id));
+        }
+        ready(Ok(()))
     }
 
     fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, No> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use shoal_dataplane::{Options, TcMode, XdpMode};
 use shoal_routing::lower::Filter;
-use shoal_routing::{Lower, State, TaskLink, Teller};
+use shoal_routing::{Detachment, Lower, State, TaskLink, Teller};
 use shoal_tests::lab::netns::Netns;
 use shoal_tests::lab::switch::Switch;
 
@@ -88,7 +88,9 @@ impl Daemon {
                         Command::Attach(link, netns) => {
                             dataplane.attach(&link, netns.as_fd()).await.unwrap();
                         }
-                        Command::Detach(task_id) => dataplane.detach(&task_id, &[]).await.unwrap(),
+                        Command::Detach(task_id) => {
+                            dataplane.detach(vec![Detachment::whole(&task_id)]).await.unwrap();
+                        }
                         Command::Trace(filter, teller) => {
                             if filter.is_some() {
                                 dataplane.prepare_trace().await;
