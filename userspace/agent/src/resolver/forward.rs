@@ -47,7 +47,7 @@ pub(super) async fn ask(server: SocketAddr, request: &Request) -> io::Result<Mes
     if request.protocol() != Protocol::Udp {
         let mut stream = net::TcpStream::connect(server).await?;
         serving::write(&mut stream, request.as_slice()).await?;
-        return read_reply(request, &serving::read(&mut stream).await?);
+        return read_reply(request, &serving::read(&mut stream, usize::MAX).await?);
     }
     let any = match server {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),

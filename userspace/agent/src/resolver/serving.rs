@@ -27,10 +27,10 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 use super::Resolver;
+use super::wire::QUERY_MAX;
 
-/// The longest question by UDP, in bytes; a longer one cannot be read. Those of clients have less
-/// than 512.
-const QUESTION_MAX: usize = 4096;
+/// Bytes that are kept of a question: enough to tell that it is too long.
+const KEPT_MAX: usize = QUERY_MAX + 1;
 /// TCP connections at once. More wait in the kernel until one of these ends.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 /// Questions of one connection that wait for their answers; more are read later.
@@ -82,7 +82,7 @@ async fn datagrams(
 ) -> End {
     let socket = Arc::new(socket);
     let mut waiting = JoinSet::new();
-    let mut buffer = vec![0; QUESTION_MAX];
+    let mut buffer = vec![0; KEPT_MAX];
     loop {
         while waiting.try_join_next().is_some() {}
         let received = tokio::select! {
@@ -205,14 +205,22 @@ async fn converse(
 
 /// The next question, and what it was read from.
 async fn next(mut from: OwnedReadHalf) -> (OwnedReadHalf, io::Result<Vec<u8>>) {
-    let question = timeout(IDLE_TIMEOUT, read(&mut from)).await;
+    let question = timeout(IDLE_TIMEOUT, read(&mut from, KEPT_MAX)).await;
     (from, question.unwrap_or_else(|late| Err(late.into())))
 }
 
-/// Reads a message behind its length.
-pub(super) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; stream.read_u16().await?.into()];
+/// Reads a message behind its length, and discards all but its first `kept_max` bytes.
+pub(super) async fn read(
+    stream: &mut (impl AsyncRead + Unpin),
+    kept_max: usize,
+) -> io::Result<Vec<u8>> {
+    let length = usize::from(stream.read_u16().await?);
+    let mut message = vec![0; length.min(kept_max)];
     stream.read_exact(&mut message).await?;
+    if length > kept_max {
+        let mut rest = stream.take((length - kept_max) as u64);
+        tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
+    }
     Ok(message)
 }
 

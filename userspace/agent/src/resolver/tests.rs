@@ -215,6 +215,50 @@ fn question(id: u16, name: &str) -> Message {
 }
 
 #[tokio::test]
+async fn a_query_beyond_the_limits_is_refused_and_the_next_one_is_answered() {
+    use ResponseCode::{FormErr, NoError};
+    use wire::{QUERY_MAX, QUERY_RECORDS_MAX};
+    /// Where the header counts the answers, the authorities and the additional records.
+    const COUNTS: [usize; 3] = [6, 8, 10];
+    // A well-formed query of `length` bytes, with so many private-use records in each section.
+    let with = |records: [usize; 3], length: usize| {
+        let mut bytes = question(1, "web.").to_vec().unwrap();
+        let word = |number| u16::try_from(number).unwrap().to_be_bytes();
+        for (at, count) in COUNTS.into_iter().zip(records) {
+            bytes[at..at + 2].copy_from_slice(&word(count));
+        }
+        for left in (0..records.iter().sum()).rev() {
+            bytes.extend([0xc0, 12, 0xff, 0, 0, 1, 0, 0, 0, 0]);
+            let data = if left == 0 { length - bytes.len() - 2 } else { 1 };
+            bytes.extend(word(data).into_iter().chain(vec![0; data]));
+        }
+        assert!(Message::from_vec(&bytes).is_ok() && bytes.len() == length);
+        bytes
+    };
+    let cases = [
+        (with([0, 0, 1], QUERY_MAX + 1), FormErr),
+        (with([0, 0, 4_000], 65_000), FormErr),
+        (with([0, 0, QUERY_RECORDS_MAX + 1], 512), FormErr),
+        (with([1, 1, QUERY_RECORDS_MAX - 1], 512), FormErr),
+        (with([1, 1, QUERY_RECORDS_MAX - 2], QUERY_MAX), NoError),
+    ];
+    let (server, _serving) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
+    let mut stream = net::TcpStream::connect(server).await.unwrap();
+    let socket = net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    for (number, (asked, expected)) in cases.into_iter().enumerate() {
+        serving::write(&mut stream, &asked).await.unwrap();
+        let by_tcp = serving::read(&mut stream, usize::MAX).await.unwrap();
+        socket.send_to(&asked, server).await.unwrap();
+        let mut by_udp = [0; 512];
+        let length = socket.recv(&mut by_udp).await.unwrap();
+        for answer in [&by_tcp[..], &by_udp[..length]] {
+            let code = Message::from_vec(answer).unwrap().metadata.response_code;
+            assert_eq!(code, expected, "case {number}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_slow_name_holds_up_no_other_on_its_connection() {
     // It takes questions and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -225,7 +269,7 @@ async fn a_slow_name_holds_up_no_other_on_its_connection() {
     for (id, name) in [(1, "elsewhere.example."), (2, "web.")] {
         serving::write(&mut stream, &question(id, name).to_vec().unwrap()).await.unwrap();
     }
-    let answer = serving::read(&mut stream).await.unwrap();
+    let answer = serving::read(&mut stream, usize::MAX).await.unwrap();
     assert_eq!(Message::from_vec(&answer).unwrap().metadata.id, 2);
 }
 
@@ -253,11 +297,12 @@ async fn a_server_that_finishes_closes_a_connection_that_its_client_keeps_open()
     let (server, running) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
     let mut stream = net::TcpStream::connect(server).await.unwrap();
     serving::write(&mut stream, &question(1, "web.").to_vec().unwrap()).await.unwrap();
-    serving::read(&mut stream).await.unwrap();
+    serving::read(&mut stream, usize::MAX).await.unwrap();
     let finished = tokio::spawn(running.finish());
     // Shorter than the idle timeout.
     let deadline = std::time::Duration::from_secs(5);
-    let closed = tokio::time::timeout(deadline, serving::read(&mut stream)).await.unwrap();
+    let closed =
+        tokio::time::timeout(deadline, serving::read(&mut stream, usize::MAX)).await.unwrap();
     assert_eq!(closed.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     drop(stream);
     finished.await.unwrap();

@@ -15,6 +15,11 @@ use parking_lot::Mutex;
 
 use super::{ADDRESS, Resolver, answer_to};
 
+/// The longest query, in bytes. The longest name with EDNS options and a signature needs less.
+pub(super) const QUERY_MAX: usize = 1_232;
+/// The most records of a query beside its question. Clients send at most EDNS, a signature, and an
+/// SOA record for a zone transfer.
+pub(super) const QUERY_RECORDS_MAX: usize = 4;
 /// The most that one datagram carries by IPv4, in bytes.
 const DATAGRAM_MAX: u16 = 65_507;
 /// Bytes of a query after its labels: the root, the type and the class.
@@ -33,7 +38,7 @@ impl Resolver {
     /// The answer to what a task sent, as bytes. There is none to an answer, which would only cause
     /// another one, nor to what is too short to say what it is.
     pub(crate) async fn respond(&self, asked: &[u8], by: Protocol) -> Option<Vec<u8>> {
-        let Header { metadata, counts } = Header::read(&mut BinDecoder::new(asked)).ok()?;
+        let Header { metadata, .. } = Header::read(&mut BinDecoder::new(asked)).ok()?;
         if metadata.message_type == MessageType::Response {
             return None;
         }
@@ -42,8 +47,7 @@ impl Resolver {
             answer.metadata.response_code = code;
             answer.to_vec().ok()
         };
-        let request = if counts.queries == 1 { decode(asked, by) } else { None };
-        let Some(request) = request else {
+        let Some(request) = decode(asked, by) else {
             let is_query = metadata.op_code == OpCode::Query;
             return refuse(if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp });
         };
@@ -56,8 +60,16 @@ impl Resolver {
     }
 }
 
-/// `None` for what cannot be read.
+/// `None` for what cannot be read, or exceeds a limit.
 pub(super) fn decode(asked: &[u8], by: Protocol) -> Option<Request> {
+    // Before parsing: each record of a few bytes can name a long chain of compression pointers, and
+    // the time and memory for it are charged to no task.
+    let counts = Header::read(&mut BinDecoder::new(asked)).ok()?.counts;
+    let records = [counts.answers, counts.authorities, counts.additionals].map(usize::from);
+    let records: usize = records.iter().sum();
+    if asked.len() > QUERY_MAX || counts.queries != 1 || records > QUERY_RECORDS_MAX {
+        return None;
+    }
     // The socket tells which task asks, so the source is of no use.
     let request = Request::from_bytes(asked.to_vec(), (ADDRESS, 0).into(), by)
         .inspect_err(|error| tracing::debug!(%error, "cannot parse a task's DNS query"))
