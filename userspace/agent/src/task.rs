@@ -112,7 +112,8 @@ impl TaskLoop {
         let (id, conditions) = (self.task.id.clone(), self.sinks.conditions.clone());
         let shutdown = self.shutdown.clone().follow(id, self.set_desired.clone(), conditions);
         tokio::select! {
-            () = self.run_to_end() => {}
+            // Boxed, so that a task in the history does not keep the memory of a running one.
+            () = Box::pin(self.run_to_end()) => {}
             never = shutdown => match never {},
         }
         self.stay_in_history().await;
@@ -717,5 +718,19 @@ async fn wait(controller: &mut dyn Controller, task_id: &str) -> Exit {
                 sleep(backoff.next_delay()).await;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_in_the_history_does_not_keep_the_memory_of_a_running_one() {
+        fn size_of_future<A, F>(_: impl FnOnce(A) -> F) -> usize {
+            size_of::<F>()
+        }
+        let (kept, running) = (size_of_future(TaskLoop::run), size_of_future(TaskLoop::run_to_end));
+        assert!(kept < running, "{kept} bytes are kept, and a running task needs {running}");
     }
 }
