@@ -4,6 +4,7 @@
 //! the next root's key once more, signed by the old root. With this link, nodes that trust only the
 //! old root accept the certificates, too, so no node is cut off.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
@@ -11,7 +12,7 @@ use shoal_api::{IssuedCertificate, RootCa, RootRotation, SigningCa};
 use x509_cert::ext::pkix::{BasicConstraints, KeyUsage, NameConstraints, SubjectKeyIdentifier};
 use x509_cert::name::Name;
 
-use crate::certificate::{date, digest, digest_hex, parse};
+use crate::certificate::{Certificate, date, digest, digest_hex, parse};
 use crate::csr::{Csr, p256_key};
 use crate::key::{Key, KeyError};
 use crate::names::{Identity, role_name};
@@ -264,20 +265,29 @@ impl Root {
         serial: [u8; 16],
         extra_chain_pem: &str,
     ) -> String {
+        let validity = now - BACKDATE.min(life)..now + life;
+        self.certify(request, identity, validity, serial) + extra_chain_pem
+    }
+
+    fn certify(
+        &self,
+        request: &Csr,
+        identity: &Identity,
+        validity: Range<Timestamp>,
+        serial: [u8; 16],
+    ) -> String {
         let role = role_name(identity.role);
         let template = Template {
             serial,
             issuer: self.certificate.subject.clone(),
             issuer_key_id: self.certificate.key_id.clone(),
-            not_before: now - BACKDATE.min(life),
-            not_after: (now + life).min(self.certificate.not_after),
+            not_before: validity.start,
+            not_after: validity.end.min(self.certificate.not_after),
             subject: x509::node_name(&identity.cluster_id, role, &identity.node_id),
             public_der: request.public_der(),
             usage: Use::Node { dns: [role, &identity.node_id] },
         };
-        let mut chain = pem::certificate(&template.sign(&self.key));
-        chain.push_str(extra_chain_pem);
-        chain
+        pem::certificate(&template.sign(&self.key))
     }
 
     /// Signs a statement in the form of a certificate, and returns its DER. It certifies the root's
@@ -411,5 +421,27 @@ pub fn issue_for(
         chain_pem: root.issue(request, identity, now, life, serial, extra),
         roots_pem: roots_pem(root_ca),
         role: identity.role.into(),
+    })
+}
+
+/// Issues a certificate that is valid whenever `held` is, and also for an hour before and after
+/// `now`. Every peer that accepts `held` accepts it too, even if the clock behind `now` is wrong.
+///
+/// # Errors
+/// As [`issue_for`].
+pub fn widen(
+    root_ca: &RootCa,
+    held: &Certificate,
+    request: &Csr,
+    now: Timestamp,
+    serial: [u8; 16],
+) -> Result<IssuedCertificate, CaError> {
+    let root = Root::open(signing(root_ca)?, now)?;
+    let validity = held.not_before.min(now - BACKDATE)..held.not_after.max(now + BACKDATE);
+    let own = root.certify(request, &held.identity, validity, serial);
+    Ok(IssuedCertificate {
+        chain_pem: own + extra_chain_pem(root_ca),
+        roots_pem: roots_pem(root_ca),
+        role: held.identity.role.into(),
     })
 }

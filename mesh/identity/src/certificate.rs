@@ -70,6 +70,12 @@ impl Certificate {
         })
     }
 
+    /// Whether its period of validity includes `now`.
+    #[must_use]
+    pub fn is_valid_at(&self, now: Timestamp) -> bool {
+        (self.not_before..self.not_after).contains(&now)
+    }
+
     /// Reads the first certificate of a chain, which is the node's own. The whole chain's DER is
     /// [`pem::certificates`].
     ///

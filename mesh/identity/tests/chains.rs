@@ -16,8 +16,8 @@ use rustls::server::WebPkiClientVerifier;
 use shoal_api::time::Timestamp;
 use shoal_api::{IssuedCertificate, NodeRole, RootCa};
 use shoal_identity::{
-    Csr, Identity, Key, MANAGER, Root, VerifyError, WORKER, ca, issued_under, pem, request, verify,
-    verify_issued,
+    Certificate, Csr, Identity, Key, MANAGER, Root, VerifyError, WORKER, ca, issued_under, pem,
+    request, verify, verify_issued,
 };
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
@@ -238,4 +238,23 @@ fn the_same_arguments_give_the_same_bytes() {
         (issued(&during, NodeRole::Worker), during)
     };
     assert_eq!(once(), once());
+}
+
+#[test]
+fn a_widened_certificate_is_believed_by_a_wrong_clock_and_by_the_right_ones() {
+    let root = Root::found(&[1; 32], NOW - 400 * DAY);
+    let (cluster, trust) = (cluster(&root), trust(&root.cert_pem()));
+    let held = issued(&cluster, NodeRole::Manager).chain_pem;
+    let certificate = Certificate::from_pem(&held).unwrap();
+    let csr = Csr::parse(&request(&Key::from_seed(&[10; 32]))).unwrap();
+    for wrong in [NOW + 120 * DAY, NOW - 120 * DAY] {
+        assert!(!believed(&held, &trust, wrong));
+        let widened = ca::widen(&cluster, &certificate, &csr, wrong, [8; 16]).unwrap().chain_pem;
+        for at in [wrong, NOW, NOW + 89 * DAY] {
+            assert!(believed(&widened, &trust, at), "{wrong:?} at {at:?}");
+        }
+        for at in [NOW + 121 * DAY, NOW - 121 * DAY] {
+            assert!(!believed(&widened, &trust, at), "{wrong:?} at {at:?}");
+        }
+    }
 }

@@ -241,6 +241,7 @@ impl Manager {
             disk,
             mailbox: Mailbox::default(),
             last_heard: LastHeard::new(env.clone()),
+            clocks: clocks.clone(),
             credentials: credentials.clone(),
             book: book.clone(),
             line: rpc::to_leader::Line::default(),
@@ -352,9 +353,9 @@ impl Manager {
         }
     }
 
-    /// A certificate for this node's own key by this manager alone, good for an hour: for one that
-    /// was off until its certificate had expired. With it the managers find each other, and then a
-    /// leader that gives a proper one.
+    /// A certificate by this manager alone, for one whose own is not valid by its clock. It is
+    /// valid whenever that one is, and for the next hour. With it the managers find each other, and
+    /// then a leader that gives a proper one. It rests on one clock, so it must not be stored.
     ///
     /// # Errors
     /// This manager does not have the key of the cluster's root.

@@ -1,9 +1,9 @@
 //! Takes connections from members and strangers.
 //!
 //! What has not shown a certificate is bounded: [`Handshakes`] in number and time, and strangers'
-//! connections, which serve one call, as well; a node whose certificate has expired has no more
-//! room than they. A certificate is good for the handshake; whether it still is, a service asks at
-//! each call ([`Peer::still_passes`]).
+//! connections, which serve one call, as well; a node whose certificate is not valid now has no
+//! more room than they. A certificate is good for the handshake; whether it still is, a service
+//! asks at each call ([`Peer::still_passes`]).
 
 use std::io;
 use std::net::SocketAddr;
@@ -63,14 +63,21 @@ struct Shown {
     chain: Vec<CertificateDer<'static>>,
     /// The content of our credentials under which the chain was found good last.
     good_under: AtomicU64,
+    /// Judged only at the handshake, so that a clock that is set back closes no connection.
+    is_postdated: bool,
 }
 
-/// Why a connection is worth no more, though it was when it was made. A new one may be.
+/// Why a member's connection is not served. A new one may be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stale {
     /// Its time is over; all else about it is good.
     #[error("the certificate of this connection has expired: reconnect")]
     Expired,
+    /// Its time had not begun at the handshake; all else about it is good.
+    #[error(
+        "the certificate of this connection is not valid yet: check the clocks of both machines"
+    )]
+    Postdated,
     /// The cluster has rolled over to another root.
     #[error("the root CA of this connection's certificate is no longer trusted: reconnect")]
     Untrusted,
@@ -97,6 +104,9 @@ impl Peer {
             let (own, between) = shown.chain.split_first().ok_or(Stale::Untrusted)?;
             members.verify_client_cert(own, between, now).map_err(|_| Stale::Untrusted)?;
             shown.good_under.store(generation, Ordering::Relaxed);
+        }
+        if shown.is_postdated {
+            return Err(Stale::Postdated);
         }
         if is_over(certificate, now) { Err(Stale::Expired) } else { Ok(()) }
     }
@@ -168,14 +178,17 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
             return None;
         }
     };
-    if let Some((certificate, chain)) = certificate.as_ref().zip(chain.as_ref()) {
-        hear_of_recovery(credentials, certificate, chain);
+    let now = UnixTime::now();
+    let is_postdated = certificate.as_ref().is_some_and(|it| is_early(it, now));
+    let valid = certificate.as_deref().filter(|it| !is_postdated && !is_over(it, now));
+    if let Some(chain) = &chain {
+        hear_of_recovery(credentials, valid, chain);
     }
     let epoch = credentials.own_epoch();
     credentials.held().epochs.check(epoch).ok()?;
-    let stay = match &certificate {
-        Some(certificate) if !is_over(certificate, UnixTime::now()) => None,
-        _ => Some(Stay {
+    let stay = match valid {
+        Some(_) => None,
+        None => Some(Stay {
             slot: strangers.limiter.enter(addr.ip(), Instant::now()).ok()?,
             ended: false,
             bytes: STRANGER_BYTES,
@@ -191,7 +204,8 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
     }
     // What was good at the handshake is looked at once more at the first call: the roots may have
     // changed meanwhile.
-    let shown = chain.map(|chain| Arc::new(Shown { chain, good_under: AtomicU64::new(u64::MAX) }));
+    let good_under = AtomicU64::new(u64::MAX);
+    let shown = chain.map(|chain| Arc::new(Shown { chain, good_under, is_postdated }));
     Some(Incoming {
         tls,
         peer: Peer { identity, certificate, addr, shown },
@@ -204,13 +218,23 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
 
 /// Believes the recovery that a client shows if a root has signed it. A cluster with an external CA
 /// cannot sign, so a manager's word counts, too. A worker's never does.
-fn hear_of_recovery(credentials: &Credentials, client: &Certificate, chain: &[CertificateDer<'_>]) {
+///
+/// * `valid` - the client's certificate, if it is valid now.
+fn hear_of_recovery(
+    credentials: &Credentials,
+    valid: Option<&Certificate>,
+    chain: &[CertificateDer<'_>],
+) {
     let news = epochs::shown(chain).filter(|it| it.epoch > credentials.known_epoch());
     let Some(recovery) = news else { return };
-    let is_manager = client.identity.role == NodeRole::Manager && !is_over(client, UnixTime::now());
+    let is_manager = valid.is_some_and(|client| client.identity.role == NodeRole::Manager);
     if is_manager || recovery.is_signed_by(&credentials.roots_pem()) {
         credentials.learn(recovery);
     }
+}
+
+fn is_early(certificate: &Certificate, now: UnixTime) -> bool {
+    now.as_secs() < certificate.not_before.nanos() / 1_000_000_000
 }
 
 fn is_over(certificate: &Certificate, now: UnixTime) -> bool {

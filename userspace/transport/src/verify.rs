@@ -136,8 +136,8 @@ impl Managers {
 }
 
 /// Accepts members of our cluster, and those who show no certificate. One whose certificate has
-/// expired still proves by its key who it was; what that is worth is for others to say
-/// ([`crate::Stale`]).
+/// expired, or is not valid yet, still proves by its key who it is; what that is worth is for
+/// others to say ([`crate::Stale`]).
 #[derive(Debug)]
 pub(crate) struct Members {
     chain: Arc<dyn ClientCertVerifier>,
@@ -193,17 +193,23 @@ fn same_cluster(certificate: &CertificateDer<'_>, expected: &str) -> Result<(), 
     Err(CertificateError::Other(OtherError(Arc::new(foreign))).into())
 }
 
-fn has_expired(error: &Error) -> bool {
-    use CertificateError::{Expired, ExpiredContext};
-    matches!(error, Error::InvalidCertificate(Expired | ExpiredContext { .. }))
+fn is_about_dates(error: &Error) -> bool {
+    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    matches!(
+        error,
+        Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }
+        )
+    )
 }
 
-/// The last second in which a certificate was valid.
-fn last_moment(certificate: &CertificateDer<'_>) -> Result<UnixTime, Error> {
+/// The second of a certificate's validity that is nearest to `now`.
+fn nearest_moment(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<UnixTime, Error> {
     let certificate = Certificate::from_der(certificate)
         .map_err(|error| CertificateError::Other(OtherError(Arc::new(error))))?;
-    let since_epoch = Duration::from_nanos(certificate.not_after.nanos());
-    Ok(UnixTime::since_unix_epoch(since_epoch))
+    let [first, last] = [certificate.not_before, certificate.not_after]
+        .map(|time| UnixTime::since_unix_epoch(Duration::from_nanos(time.nanos())));
+    Ok(now.max(first).min(last))
 }
 
 fn schemes() -> Vec<SignatureScheme> {
@@ -329,7 +335,7 @@ impl ClientCertVerifier for Members {
     ) -> Result<ClientCertVerified, Error> {
         let at = |time| self.chain.verify_client_cert(end_entity, intermediates, time);
         let verified = match at(now) {
-            Err(error) if has_expired(&error) => at(last_moment(end_entity)?),
+            Err(error) if is_about_dates(&error) => at(nearest_moment(end_entity, now)?),
             other => other,
         };
         let verified = verified.map_err(by_another)?;

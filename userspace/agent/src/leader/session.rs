@@ -174,8 +174,9 @@ impl Session {
                     sleep(refused.next_delay()).await;
                     continue;
                 }
-                // The connection has outlived a certificate; all else is well there.
-                Ended::Refused(status) if status.code() == Code::Unauthenticated => {
+                // The connection has outlived a certificate; all else is well there. A manager that
+                // refuses a new connection, too, may have a wrong clock.
+                Ended::Refused(status) if served && status.code() == Code::Unauthenticated => {
                     self.managers.prefer(addr);
                 }
                 _ => {}

@@ -1,6 +1,6 @@
 //! Starts the leader's loop when this manager leads with a quorum behind it, and ends it when not.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,7 +91,7 @@ impl<P: Platform> Leadership<P> {
                     // First, so that a loop whose office is over takes no further step.
                     () = self.lost(term) => {}
                     end = &mut leader => restart = end,
-                    heir = self.reconcile() => if let Some(heir) = heir {
+                    heir = self.heir() => if let Some(heir) = heir {
                         // What was taken is answered; what comes now waits for the next leader.
                         self.mailbox.close();
                         let drain = DRAIN_TIMEOUT + self.timing.round_trip() * 3;
@@ -111,6 +111,38 @@ impl<P: Platform> Leadership<P> {
             if metrics.changed().await.is_err() {
                 return End::Told;
             }
+        }
+    }
+
+    /// Keeps Raft's members up to date until another manager should lead, and returns its Raft id.
+    async fn heir(&self) -> Option<u64> {
+        tokio::select! {
+            biased;
+            heir = self.outvoted() => heir,
+            heir = self.reconcile() => heir,
+        }
+    }
+
+    /// Returns when a majority contradicts this host's clock. Such a leader may take every node's
+    /// certificate for invalid and refuse it, while its own heartbeats prevent an election.
+    async fn outvoted(&self) -> Option<u64> {
+        let mut metrics = self.raft.metrics();
+        loop {
+            let heir = {
+                let now = metrics.borrow_and_update();
+                let voters = BTreeSet::from_iter(now.membership_config.membership().voter_ids());
+                let reachable = members::reachable(&now, self.timing.current().lease);
+                self.clocks.outvoted_by(&(&reachable & &voters), voters.len())
+            };
+            if let Some(heir) = heir {
+                warn!(
+                    raft.id = heir,
+                    "transferring leadership, because this host's clock differs from most \
+                     managers' by over an hour: check NTP"
+                );
+                return Some(heir);
+            }
+            metrics.changed().await.ok()?;
         }
     }
 

@@ -26,7 +26,7 @@ use super::{Shared, status, to_leader};
 enum Class {
     /// Anybody: [`stranger`].
     Stranger,
-    /// A node of the cluster, also one whose certificate has expired: [`renewing`].
+    /// A node of the cluster, also one whose certificate is not valid now: [`renewing`].
     Renewing,
     /// A node of the cluster: [`member`].
     Member,
@@ -105,7 +105,8 @@ pub fn member<T>(shared: &Shared, request: &Request<T>) -> Result<Caller, Status
 }
 
 /// A node of this cluster that wants a new certificate, and whether the one that it shows has
-/// expired: a node that was off for months has no other, and its key still says who it is.
+/// expired: a node that was off for months has no other, and its key still says who it is. Nor has
+/// a node whose certificate was issued while the managers' clocks were ahead.
 ///
 /// # Errors
 /// As [`member`].
@@ -296,7 +297,7 @@ fn member_identity(shared: &Shared, connection: &Extensions) -> Result<Identity,
 fn renewing_identity(shared: &Shared, connection: &Extensions) -> Result<(Identity, bool), Status> {
     let (identity, stale) = shown(shared, connection)?;
     let expired = match stale {
-        Ok(()) => false,
+        Ok(()) | Err(Stale::Postdated) => false,
         Err(Stale::Expired) => true,
         Err(reason) => return Err(status::stale(&reason)),
     };

@@ -44,7 +44,7 @@ use crate::consensus::network::MAX_MESSAGE;
 use crate::consensus::state_machine::Raft;
 use crate::consensus::state_machine::View;
 use crate::consensus::timing::AdaptiveTiming;
-use crate::leader::{LastHeard, Mailbox};
+use crate::leader::{Clocks, LastHeard, Mailbox};
 
 /// Longest request for a certificate: a few kilobytes are usual, and anybody may send one.
 const MAX_JOIN: usize = 64 << 10;
@@ -61,6 +61,8 @@ pub struct Shared {
     pub disk: watch::Receiver<Option<String>>,
     pub mailbox: Mailbox,
     pub last_heard: LastHeard,
+    /// What time the managers have.
+    pub clocks: Clocks,
     /// This node's certificate.
     pub credentials: Credentials,
     /// Where the managers are.

@@ -4,8 +4,6 @@
 //! tokens, unlock keys, new roots. After: signs the certificate of a node whose join or renewal has
 //! committed. Both happen on the leader only, whoever took the call.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use shoal_api::time::Timestamp;
 use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
@@ -22,6 +20,7 @@ use tonic::Status;
 use super::{Shared, caller, status};
 use crate::external_ca;
 use crate::leader::{Command, NotServing};
+use crate::platform::wall;
 
 /// The write as the loop takes it, and which node wants a certificate for which key.
 struct Prepared {
@@ -68,7 +67,7 @@ pub async fn write(
         caller::may_write(&store, caller, kind)?;
         shared.view.size.check(&store, kind).map_err(|reason| status::too_large(&reason))?;
     }
-    let Prepared { write, wanted } = prepare(&store, write, now())?;
+    let Prepared { write, wanted } = prepare(&store, write, shared.clocks.agreed())?;
     let (reply, answer) = oneshot::channel();
     shared.mailbox.send(Command::Write {
         write: Box::new(write),
@@ -88,12 +87,6 @@ pub async fn write(
         }
         (_, result) => Ok(WriteResult { result }),
     }
-}
-
-/// The wall clock: dates in certificates are compared with other machines' clocks.
-fn now() -> Timestamp {
-    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Timestamp(u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX))
 }
 
 fn prepare(store: &Store, write: Write, now: Timestamp) -> Result<Prepared, Status> {
@@ -198,15 +191,11 @@ async fn sign(
     Ok(issued)
 }
 
-/// How long a certificate lives that a manager gives itself.
-const TEMPORARY_CERT_LIFE: Duration = Duration::from_secs(60 * 60);
-
 /// A certificate for this manager by itself, until a leader gives it a proper one. Where all
 /// managers' certificates have expired none of them speaks to another, and there would never be a
 /// leader.
 pub async fn stopgap(shared: &Shared, csr: &[u8]) -> Result<IssuedCertificate, Status> {
     let request = Csr::parse(csr).map_err(|reason| status::bad_request(&reason))?;
-    let identity = shared.credentials.identity();
     // After a start the store is read from the disk first.
     let mut applied = shared.view.events.applied();
     let known = applied.wait_for(|_| shared.view.store().cluster().is_some());
@@ -214,7 +203,7 @@ pub async fn stopgap(shared: &Shared, csr: &[u8]) -> Result<IssuedCertificate, S
     drop(known.map_err(|_late| status::no_leader())?);
     let store = shared.view.store();
     let root_ca = store.cluster().and_then(|cluster| cluster.root_ca.clone()).unwrap_or_default();
-    ca::issue_for(&root_ca, TEMPORARY_CERT_LIFE, &request, &identity, now(), rand::random())
+    ca::widen(&root_ca, &shared.credentials.certificate(), &request, wall(), rand::random())
         .map_err(|reason| status::no_signature(&reason))
 }
 
@@ -225,13 +214,13 @@ async fn issue(
     identity: &Identity,
 ) -> Result<IssuedCertificate, Status> {
     let root_ca = cluster.root_ca.clone().unwrap_or_default();
-    let life = cluster.node_cert_expiry();
-    match ca::issue_for(&root_ca, life, request, identity, now(), rand::random()) {
+    let (life, now) = (cluster.node_cert_expiry(), shared.clocks.agreed());
+    match ca::issue_for(&root_ca, life, request, identity, now, rand::random()) {
         Ok(certificate) => Ok(certificate),
         Err(CaError::NoKey) => {
             let spec = cluster.spec.as_ref().and_then(|spec| spec.ca.as_ref());
             let signers = spec.map(|ca| ca.external_cas.as_slice()).unwrap_or_default();
-            external_ca::sign(signers, &shared.credentials, &root_ca, request, identity, now())
+            external_ca::sign(signers, &shared.credentials, &root_ca, request, identity, now)
                 .await
                 .map_err(|reason| status::no_signature(&reason))
         }

@@ -171,13 +171,6 @@ async fn a_clock_that_is_off_is_named_as_such() {
     };
     check(past, "expired 3 days ago").await;
     check(future, "is not valid for another 2 days").await;
-
-    // Our own.
-    let server = Server::start(cluster.manager()).await;
-    let error = server.asked_by(&dated(2, future)).await.unwrap_err();
-    let expected = DialError::Refused { addr: server.addr.clone(), reason: Refusal::Clock };
-    assert_eq!(error, expected);
-    assert!(error.to_string().contains("check the clocks of both machines"), "{error}");
 }
 
 #[tokio::test]

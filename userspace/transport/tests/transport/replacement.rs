@@ -137,6 +137,28 @@ async fn an_expired_certificate_says_who_it_was_and_is_worth_nothing_more() {
 }
 
 #[tokio::test]
+async fn a_postdated_certificate_says_who_it_is_and_is_worth_nothing_more() {
+    let (cluster, other) = (Cluster::found("alpha"), Cluster::found("beta"));
+    let (key, future) = (key(2), crate::common::now() + crate::common::DAY * 100);
+    let identity = cluster.identity(&key, NodeRole::Worker);
+    let postdated = |root: &Cluster| {
+        let chain = root.chain_at(&key, &identity, future);
+        Credentials::new(&chain, &key, &cluster.roots_pem()).unwrap()
+    };
+    let server = cluster.manager();
+    let mut port = accept(TcpListener::bind("127.0.0.1:0").await.unwrap(), &server);
+    let come = come(&mut port, &postdated(&cluster)).await;
+    assert_eq!(come.peer().identity.as_ref(), Some(&identity));
+    let stale = come.peer().still_passes(&server).unwrap_err();
+    assert_eq!(stale, Stale::Postdated);
+    assert!(stale.to_string().contains("check the clocks of both machines"), "{stale}");
+
+    let server = Server::start(server).await;
+    let forged = server.asked_by(&postdated(&other)).await.unwrap_err();
+    assert_eq!(forged, DialError::Refused { addr: server.addr.clone(), reason: Refusal::Root });
+}
+
+#[tokio::test]
 async fn a_root_that_is_no_longer_trusted_opens_no_new_connection() {
     let (cluster, other) = (Cluster::found("alpha"), Cluster::found("beta"));
     let server = Server::start(cluster.manager()).await;

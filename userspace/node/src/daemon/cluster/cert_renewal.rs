@@ -3,13 +3,16 @@
 //!
 //! One task for as long as the node is a member. It renews between 50 and 80 % of the certificate's
 //! life, and at once when the cluster wants another role or root (`Standing`). Connections live on.
+//!
+//! Only a certificate from the leader is stored. A manager whose certificate is not valid by its
+//! own clock signs a stopgap, which stays in memory because that clock may be wrong.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
 use shoal_api::{NodeRole, RenewRequest, RenewResponse, Standing};
 use shoal_cli::sentence::sentence;
-use shoal_identity::{Key, Recovery};
+use shoal_identity::{Certificate, Key, Recovery};
 use shoal_loops::{End, supervise};
 use shoal_manager::Manager;
 use shoal_transport::Credentials;
@@ -63,7 +66,9 @@ impl Cluster {
         let mut pause = Pause::default();
         let mut not_before = Instant::now();
         let mut was_wanted = false;
+        let mut has_stopgap = false;
         loop {
+            has_stopgap |= self.take_stopgap(&credentials).await;
             changes.mark_unchanged();
             let standing = heard.standing.borrow_and_update().clone();
             let refused = heard.refused.borrow_and_update().clone();
@@ -84,7 +89,7 @@ impl Cluster {
                 fenced_by.as_ref().is_none_or(|it| it.node_id != credentials.identity().node_id);
             let wanted = fenced_by.is_some()
                 || self.differs(standing.as_ref(), &credentials)
-                || self.is_postdated(&credentials).await;
+                || self.has_wrong_dates(&credentials, has_stopgap).await;
             if wanted && !was_wanted {
                 // Whatever failed before had more time than this.
                 pause.reset();
@@ -100,6 +105,7 @@ impl Cluster {
                 }
                 self.judge(&credentials, refused, failed.as_ref());
                 if failed.is_none() {
+                    has_stopgap = false;
                     continue;
                 }
             } else {
@@ -158,11 +164,39 @@ impl Cluster {
             || (!standing.issuer_digest.is_empty() && issuer != standing.issuer_digest)
     }
 
-    /// Whether this node got its certificate while the clock was ahead. Only a leader can tell,
-    /// because it dates certificates itself.
-    async fn is_postdated(&self, credentials: &Credentials) -> bool {
-        renewal::now() < credentials.certificate().not_before
-            && self.manager().await.is_some_and(|it| it.is_leader() && !it.is_clock_behind())
+    /// Whether the stored certificate's dates call for a new one. One that is not valid yet was
+    /// issued while clocks were ahead, unless this host's clock is behind.
+    async fn has_wrong_dates(&self, credentials: &Credentials, has_stopgap: bool) -> bool {
+        if !has_stopgap && renewal::now() >= credentials.certificate().not_before {
+            return false;
+        }
+        match self.manager().await {
+            Some(manager) => !manager.is_clock_behind(),
+            // A worker can tell only by whether the managers accept it.
+            None => self.look().alone_since.is_some_and(|since| since.borrow().is_some()),
+        }
+    }
+
+    /// Gives a manager a stopgap if its certificate is not valid now, and returns whether it did.
+    async fn take_stopgap(&self, credentials: &Credentials) -> bool {
+        if credentials.certificate().is_valid_at(renewal::now()) {
+            return false;
+        }
+        let Some(manager) = self.manager().await else { return false };
+        let key = Key::from_seed(&rand::random());
+        let taken = async {
+            let issued = manager.stopgap(&shoal_identity::csr::request(&key)).await?;
+            anyhow::Ok(credentials.replace(&issued.chain_pem, &key, &issued.roots_pem)?)
+        };
+        let taken = taken.await;
+        match &taken {
+            Ok(()) => warn!(
+                "this manager's certificate is not valid by this host's clock, so it uses a \
+                 temporary one until the leader renews it: check NTP if that does not happen"
+            ),
+            Err(error) => debug!(error = sentence(error), "cannot sign a temporary certificate"),
+        }
+        taken.is_ok()
     }
 
     /// Trusts what the cluster says, and remembers it.
@@ -177,21 +211,8 @@ impl Cluster {
     }
 
     /// Asks the manager on this node: it needs no certificate of ours.
-    ///
-    /// * `expired` - there is none that other managers would take.
-    async fn ask_own(
-        &self,
-        manager: &Manager,
-        csr: Vec<u8>,
-        expired: bool,
-    ) -> Option<RenewResponse> {
+    async fn ask_own(&self, manager: &Manager, csr: Vec<u8>) -> Option<RenewResponse> {
         let given = |certificate| RenewResponse { certificate: Some(certificate), raft_id: 0 };
-        if expired {
-            match manager.stopgap(&csr).await {
-                Ok(certificate) => return Some(given(certificate)),
-                Err(status) => warn!(%status, "this manager cannot renew its own certificate"),
-            }
-        }
         match tokio::time::timeout(LOCAL_MANAGER_TIMEOUT, manager.renew(csr)).await {
             Ok(Ok(certificate)) => Some(given(certificate)),
             Ok(Err(status)) => {
@@ -210,9 +231,7 @@ impl Cluster {
         addrs.extend(self.look().record.map(|record| record.known()).unwrap_or_default());
         addrs.extend(credentials.recovery().map(|recovery| recovery.addr));
         let own = match &self.manager().await {
-            Some(manager) => {
-                self.ask_own(manager, request.csr.clone(), has_expired(credentials)).await
-            }
+            Some(manager) => self.ask_own(manager, request.csr.clone()).await,
             None => None,
         };
         let answer = match own {
@@ -220,6 +239,7 @@ impl Cluster {
             None => membership::renew(&addrs, credentials, &request).await?,
         };
         let issued = answer.certificate.context("the manager returned no certificate")?;
+        check_dates(&Certificate::from_pem(&issued.chain_pem)?, credentials)?;
         let role = own_role(issued.role());
         let held = NodeIdentity { chain_pem: issued.chain_pem, roots_pem: issued.roots_pem, key };
 
@@ -253,6 +273,17 @@ impl Cluster {
             _ => Ok(()),
         }
     }
+}
+
+/// Refuses an expired certificate in place of a valid one: the managers would not renew it. They do
+/// renew one that is not valid yet.
+fn check_dates(issued: &Certificate, credentials: &Credentials) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        renewal::now() < issued.not_after || has_expired(credentials),
+        "the new certificate has already expired by this host's clock, so the node keeps its \
+         present one: check the clocks of this host and of the managers"
+    );
+    Ok(())
 }
 
 fn has_expired(credentials: &Credentials) -> bool {
@@ -313,6 +344,17 @@ mod tests {
         let silence = anyhow::Error::from(AskError::NoAnswer { reasons: Vec::new() });
         cluster.judge(&valid, None, Some(&silence));
         assert_eq!(trouble(), None);
+    }
+
+    #[test]
+    fn a_valid_certificate_is_not_replaced_by_an_expired_one() {
+        let dated = |issued| node(tempfile::tempdir().unwrap().path(), issued).1;
+        let (now, day) = (renewal::now(), Duration::from_hours(24));
+        let [expired, valid, postdated] = [now - day, now, now + day].map(dated);
+        assert!(check_dates(&expired.certificate(), &valid).is_err());
+        for (new, old) in [(&valid, &valid), (&postdated, &valid), (&expired, &expired)] {
+            check_dates(&new.certificate(), old).unwrap();
+        }
     }
 
     #[test]
