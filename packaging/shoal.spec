@@ -26,6 +26,9 @@ their traffic with eBPF. Installing it starts nothing: see installation.md in
 cp --archive "%{shoal_tree}/." "%{buildroot}"
 
 %files
+%dir /etc/needrestart
+%dir /etc/needrestart/conf.d
+%config(noreplace) /etc/needrestart/conf.d/shoal.conf
 %dir /etc/shoal
 %config(noreplace) /etc/shoal/shoal.toml
 /usr/bin/shoal

@@ -28,11 +28,12 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const PROGRAM: &str = "usr/bin/shoal";
 
 /// Files of the source, and where they go.
-const FILES: [(&str, &str); 10] = [
+const FILES: [(&str, &str); 11] = [
     ("packaging/shoal.service", "usr/lib/systemd/system/shoal.service"),
     ("packaging/shoal-tasks.service", "usr/lib/systemd/system/shoal-tasks.service"),
     ("packaging/shoal-xdp.service", "usr/lib/systemd/system/shoal-xdp.service"),
     ("packaging/shoal.toml", "etc/shoal/shoal.toml"),
+    ("packaging/needrestart.conf", "etc/needrestart/conf.d/shoal.conf"),
     ("packaging/debian/copyright", "usr/share/doc/shoal/copyright"),
     ("examples/monitoring/alerts.yml", "usr/share/shoal/alerts.yml"),
     ("examples/monitoring/dashboard.json", "usr/share/shoal/grafana-dashboard.json"),
@@ -197,4 +198,29 @@ fn output(command: &mut Command) -> Result<Vec<u8>> {
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{program}: {}: {}", output.status, said.trim());
     Ok(output.stdout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn needrestart_leaves_every_unit_alone_and_keeps_its_other_exceptions() {
+        let is_its_own = |(_, to): &&(&str, &str)| to.starts_with("etc/needrestart/conf.d/");
+        let (source, _) = FILES.iter().find(is_its_own).unwrap();
+        // needrestart evaluates each file, and matches a unit's name against the keys.
+        let script = r#"
+            %nrconf = (override_rc => {qr(^dbus) => 0});
+            eval do { local (@ARGV, $/) = $ARGV[0]; <> };
+            die $@ if $@;
+            my $overrides = $nrconf{override_rc};
+            for my $unit (@ARGV[1 .. $#ARGV]) {
+                print "$unit\n" unless grep { $unit =~ /$_/ && !$overrides->{$_} } keys %$overrides;
+            }"#;
+        let units = FILES.iter().filter_map(|(_, to)| to.strip_prefix("usr/lib/systemd/system/"));
+        let mut perl = Command::new("perl");
+        perl.args(["-e", script]).arg(root().join(source)).args(units);
+        let restarted = output(perl.args(["dbus.service", "shoaling.service"])).unwrap();
+        assert_eq!(String::from_utf8(restarted).unwrap(), "shoaling.service\n");
+    }
 }
