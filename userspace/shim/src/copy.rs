@@ -55,11 +55,7 @@ fn copy(config: &Config, verb: &str, path: &str) -> io::Result<()> {
         "read" => pack(path, name.as_ref()),
         "write" => unpack(path, None),
         "write-as-user" => {
-            let (passwd, group) = (user::text_of("/etc/passwd"), user::text_of("/etc/group"));
-            unpack(
-                path,
-                Some(&user::find(&config.user, &[], &passwd, &group).map_err(io::Error::other)?),
-            )
+            unpack(path, Some(&user::look_up(&config.user, &[]).map_err(io::Error::other)?))
         }
         _ => Ok(()),
     }

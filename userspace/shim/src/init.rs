@@ -133,9 +133,8 @@ pub(super) fn become_command(
     // From here on, paths are the task's and its image's own words, and `/proc/self/fd` would lead
     // them to what this process still has of the host.
     sys::close_all_but(control).map_err(|error| format!("close file descriptors: {error}"))?;
-    let (passwd, group) = (user::text_of("/etc/passwd"), user::text_of("/etc/group"));
-    let identity = user::find(&config.user, &config.groups, &passwd, &group)
-        .map_err(|error| error.to_string())?;
+    let identity =
+        user::look_up(&config.user, &config.groups).map_err(|error| error.to_string())?;
     enter_directory(if config.dir.is_empty() { "/" } else { &config.dir })?;
     let name = config.argv.first().ok_or("no command specified")?;
     let path = find(name, &config.env)?;

@@ -5,6 +5,12 @@
 //!
 //! Source: passwd(5), group(5); moby/sys, user.
 
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+
+/// Largest file of users or groups that is read.
+const FILE_BYTES: u64 = 10 << 20;
 /// Largest number of a user or group.
 const MAX_ID: u32 = i32::MAX.cast_unsigned();
 
@@ -28,6 +34,8 @@ pub(super) enum UserError {
     NoGroup(String),
     #[error("uids and gids must be in range 0-2147483647")]
     Range,
+    #[error("{0} has more than {mib} MiB: remove entries from it", mib = FILE_BYTES >> 20)]
+    TooLarge(String),
 }
 
 /// A line of `/etc/passwd`.
@@ -45,17 +53,16 @@ struct Group<'a> {
     members: &'a str,
 }
 
-/// Finds the user and the groups.
+/// Finds the user and the groups in the files of this process's root.
 ///
 /// * `user` - `USER[:GROUP]`; empty means number 0.
 /// * `more` - names or numbers of further groups.
+pub(super) fn look_up(user: &str, more: &[String]) -> Result<Identity, UserError> {
+    find(user, more, &text_of("/etc/passwd")?, &text_of("/etc/group")?)
+}
+
 /// * `passwd`, `group` - the files' content; empty when there are none.
-pub(super) fn find(
-    user: &str,
-    more: &[String],
-    passwd: &str,
-    group: &str,
-) -> Result<Identity, UserError> {
+fn find(user: &str, more: &[String], passwd: &str, group: &str) -> Result<Identity, UserError> {
     let (name, group_name) = user.split_once(':').unwrap_or((user, ""));
     let number = if name.is_empty() { Some(0) } else { id(name)? };
     let found = users(passwd)
@@ -88,9 +95,24 @@ pub(super) fn find(
     Ok(identity)
 }
 
-/// A file of the image, empty where there is none. Names of people in it may have any encoding.
-pub(super) fn text_of(path: &str) -> String {
-    std::fs::read(path).map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()
+/// A file of the image, empty where there is no regular one: the task may have put a FIFO or a link
+/// to a device there. Names of people in it may have any encoding.
+fn text_of(path: &str) -> Result<String, UserError> {
+    let read = || -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        if fs::metadata(path)?.is_file() {
+            // The task may replace the file at any moment.
+            let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
+            let file = File::options().read(true).custom_flags(flags).open(path)?;
+            file.take(FILE_BYTES + 1).read_to_end(&mut bytes)?;
+        }
+        Ok(bytes)
+    };
+    let bytes = read().unwrap_or_default();
+    if bytes.len() as u64 > FILE_BYTES {
+        return Err(UserError::TooLarge(path.to_owned()));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn group_id(name: &str, file: &str) -> Result<u32, UserError> {
@@ -132,11 +154,26 @@ mod tests {
     #[test]
     fn a_persons_name_in_another_encoding_hides_no_user() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), b"j\xfcrg:x:7:7:J\xfcrg:/:/bin/sh\nweb:x:8:9::/srv:/bin/sh\n")
+        fs::write(file.path(), b"j\xfcrg:x:7:7:J\xfcrg:/:/bin/sh\nweb:x:8:9::/srv:/bin/sh\n")
             .unwrap();
-        let passwd = text_of(file.path().to_str().unwrap());
+        let passwd = text_of(file.path().to_str().unwrap()).unwrap();
         let identity = find("web", &[], &passwd, "").unwrap();
         assert_eq!((identity.uid, identity.gid), (8, 9));
+    }
+
+    #[test]
+    fn only_a_regular_file_of_a_limited_size_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let [fifo, endless, large] = ["fifo", "endless", "large"]
+            .map(|name| directory.path().join(name).to_str().unwrap().to_owned());
+        nix::unistd::mkfifo(&*fifo, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        std::os::unix::fs::symlink("/dev/zero", &endless).unwrap();
+        File::create(&large).unwrap().set_len(FILE_BYTES + 1).unwrap();
+        let too_large = Err(UserError::TooLarge(large.clone()));
+        let (sender, texts) = std::sync::mpsc::channel();
+        std::thread::spawn(move || sender.send([fifo, endless, large].map(|it| text_of(&it))));
+        let texts = texts.recv_timeout(std::time::Duration::from_secs(30)).unwrap();
+        assert_eq!(texts, [Ok(String::new()), Ok(String::new()), too_large]);
     }
 
     const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh\n# remark\nbroken:x\n\
