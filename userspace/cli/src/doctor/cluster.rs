@@ -86,7 +86,7 @@ fn of_node(state: &Snapshot, (node, is_fault, message): (Node, bool, String)) ->
             .finding(severity, name, message)
             .fix(format!("Start its Docker Engine: a node keeps its runtime. {}", change_runtime("docker"))),
         NodeState::Ready => Area::Node.finding(severity, name, message),
-        _ if rejoined(state, &node).is_some() => Area::Node.finding(severity, name, message).fix(format!("The host has joined again. Move this entry's volumes first, then run `shoal node rm {}`.", node.id)),
+        _ if has_rejoined(&state.listed.nodes, &node) => Area::Node.finding(severity, name, message).fix(format!("The host has joined again. Move this entry's volumes first, then run `shoal node rm {}`.", node.id)),
         _ => Area::Node.finding(severity, name, message).fix(format!(
             "Check the host and `systemctl status shoal` there. If it is gone: `shoal node rm {}`.",
             node.id
@@ -129,10 +129,13 @@ fn volume(state: &Snapshot, copy: &VolumeLocation, all: &[VolumeLocation]) -> Op
     Some(Area::Volume.error(name, message).fix(format!("To resolve this, {remedy}.")))
 }
 
-/// The ready node that has the hostname of one that is down.
-fn rejoined<'s>(state: &'s Snapshot, old: &Node) -> Option<&'s Node> {
-    let mut ready = state.listed.nodes.iter().filter(|it| it.state() == NodeState::Ready);
-    ready.find(|it| old.state() == NodeState::Down && it.hostname() == old.hostname())
+/// Whether a ready node has the hostname and the address of one that is down. Any worker can report
+/// any hostname, but one with a false address receives no traffic.
+fn has_rejoined(nodes: &[Node], old: &Node) -> bool {
+    let is_same_host =
+        |it: &Node| it.hostname() == old.hostname() && it.data_path_addr == old.data_path_addr;
+    old.state() == NodeState::Down
+        && nodes.iter().any(|it| it.state() == NodeState::Ready && is_same_host(it))
 }
 
 fn drops(sample: &DropSample) -> Option<Finding> {
@@ -148,4 +151,31 @@ fn drops(sample: &DropSample) -> Option<Finding> {
             .warning(&sample.reason, message)
             .fix("`shoal trace` on a node shows the packets."),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_api::{NodeDescription, NodeStatus};
+
+    use super::*;
+
+    fn node(hostname: &str, addr: &str, state: NodeState) -> Node {
+        Node {
+            description: Some(NodeDescription { hostname: hostname.into(), ..<_>::default() }),
+            data_path_addr: addr.into(),
+            status: Some(NodeStatus { state: state.into(), ..NodeStatus::default() }),
+            ..Node::default()
+        }
+    }
+
+    #[test]
+    fn a_hostname_alone_does_not_make_a_node_the_successor_of_a_dead_one() {
+        let dead = node("db", "192.0.2.1", NodeState::Down);
+        let succeeds = |hostname, addr| {
+            has_rejoined(&[dead.clone(), node(hostname, addr, NodeState::Ready)], &dead)
+        };
+        assert!(succeeds("db", "192.0.2.1"));
+        assert!(!succeeds("db", "192.0.2.9"));
+        assert!(!succeeds("web", "192.0.2.1"));
+    }
 }
