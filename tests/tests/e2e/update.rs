@@ -139,7 +139,7 @@ fn handshakes_of_distant_clients_complete_before_their_task_stops() {
 
 /// The `shoal` of a former release. `cargo xtask test --suites upgrade` builds each, and says
 /// where it is.
-fn former_release() -> Option<PathBuf> {
+pub(crate) fn former_release() -> Option<PathBuf> {
     let former = std::env::var_os("SHOAL_FORMER");
     if former.is_none() {
         eprintln!("SKIPPED: SHOAL_FORMER names no `shoal` of a former release");

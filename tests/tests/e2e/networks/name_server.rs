@@ -165,6 +165,25 @@ fn a_daemon_that_knows_no_names_leaves_its_tasks_to_the_former_server() {
 }
 
 #[test]
+fn a_downgrade_to_a_former_release_ends_the_name_server_and_no_query_fails() {
+    needs_root!();
+    let Some(release) = crate::update::former_release() else { return };
+    let mut cluster = Cluster::up_with("nd", 1, 1);
+    cluster.shoal(&["network", "create", "back"]);
+    let flags = ["--network", "back", "--constraint", "node.hostname==n2"];
+    let task = cluster.shells("web", &flags).remove(0);
+    let server = next_server(&cluster, "n2", 0);
+    cluster.lab.run_binary(release);
+    while_asking(&cluster, &task, |answers| {
+        cluster.must(cluster.lab.stop("n2", Signal::SIGTERM));
+        cluster.must(cluster.lab.start("n2"));
+        next_server(&cluster, "n2", server);
+        answers();
+        learns(&cluster, &task, "late");
+    });
+}
+
+#[test]
 fn a_name_server_that_crashes_is_replaced_and_none_outlives_its_tasks() {
     needs_root!();
     let cluster = Cluster::up("nx", 1);
