@@ -81,6 +81,8 @@ fn a_connection_is_followed_to_the_step_that_stops_it() {
         ("192.0.2.1 10.88.0.2:80", "port 80/tcp is not published"),
         ("192.0.2.9 shop_api:8080", "deny list has 192.0.2.9/32"),
         ("198.51.100.1 n1:8080", "allow list lacks 198.51.100.1"),
+        ("web 10.88.0.1:8080", "(the address of the tasks on n"),
+        ("web.1 10.88.0.2:8080", "(the address of the tasks on n"),
     ] {
         names_first(&cluster, "n1", args, cause);
     }

@@ -1,14 +1,15 @@
 //! `shoal doctor FROM TO:PORT`: follows one connection, without opening it.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use shoal_api::{ListSocketsRequest, Node, Protocol, Service, Task, address};
+use shoal_api::{ListSocketsRequest, Node, Predefined, Protocol, Service, Task, address};
 use shoal_docker_model::resolve::resolve;
 use tokio::time::timeout;
 
 use super::finding::{Area, Finding};
-use super::route::{self, Route, Target};
+use super::route::{self, Route, Source, Target};
 use super::services;
 use super::snapshot::{Snapshot, if_supported, is_called};
 use crate::client::Client;
@@ -27,24 +28,41 @@ pub(super) async fn examine(
     (from, to): (&str, &Target),
 ) -> anyhow::Result<Vec<Finding>> {
     let of_task = state.services.iter().find(|it| state.tasks(it).any(|it| is_called(it, from)));
+    let is_floating = is_floating_ip(client, &to.host).await?;
+    let to_node = node_at(state, &to.host);
     let (source, route) = if let (Ok(ip), None) = (address::parse(from), of_task) {
-        (None, route::external(ip, to, &state.services, &deny::stored(client).await?))
+        let source = match to_node.filter(|it| it.is_at(ip) && !is_floating) {
+            Some(node) => Source::Host { node: node.hostname().to_owned() },
+            None => Source::Address(ip),
+        };
+        (None, route::filtered(&[source].into(), to, &state.services, &deny::stored(client).await?))
     } else {
-        let source = resolve(from, &state.services).or_else(|error| of_task.ok_or(error))?;
-        match address::parse(&to.host).ok().filter(|_| node_at(state, &to.host).is_some()) {
-            // The client's address depends on its node, so filters cannot be checked.
-            Some(_) => (Some(source), route::published(to, &state.services)),
-            None => (Some(source), route::internal(source, to, state, &client.networks().await?)),
-        }
+        let named = resolve(from, &state.services);
+        let is_service = named.is_ok();
+        let is_meant = |task: &Task| state.runs(task) && (is_service || is_called(task, from));
+        let source = named.or_else(|error| of_task.ok_or(error))?;
+        let route = match address::parse(&to.host).ok().filter(|_| is_floating || to_node.is_some())
+        {
+            Some(ip) => {
+                let tasks = state.tasks(source).filter(|it| is_meant(it) && !it.is_forwarder());
+                let nodes = tasks.filter_map(|task| Some((task, state.node(&task.node_id)?)));
+                let sources: BTreeSet<Source> =
+                    nodes.map(|(task, node)| source_of(task, node, ip, to_node)).collect();
+                route::filtered(&sources, to, &state.services, &deny::stored(client).await?)
+            }
+            None => route::internal(source, to, state, &client.networks().await?),
+        };
+        (Some(source), route)
     };
     let Route { service, port, is_host_mode, mut steps } = match route {
         Ok(route) => route,
         Err(finding) => return Ok(vec![finding]),
     };
-    if source.is_none() && to.host != service.name() {
-        steps.extend(foreign(client, state, &to.host).await?);
+    if source.is_none() && to.host != service.name() && to_node.is_none() && !is_floating {
+        let message = "it is not a known node or floating IP; assuming that it routes to one";
+        steps.push(Area::Name.warning(&to.host, message));
     }
-    if let Some(node) = node_at(state, &to.host).filter(|_| is_host_mode)
+    if let Some(node) = to_node.filter(|_| is_host_mode)
         && !state.tasks(service).any(|it| it.node_id == node.id && state.runs(it))
     {
         let finding = Area::Network
@@ -111,15 +129,31 @@ fn node_at<'s>(state: &'s Snapshot, host: &str) -> Option<&'s Node> {
     state.listed.nodes.iter().find(|it| it.hostname() == host || ip.is_some_and(|ip| it.is_at(ip)))
 }
 
-/// A warning if the host is neither a node nor a floating IP.
-async fn foreign(client: &Client, state: &Snapshot, host: &str) -> anyhow::Result<Option<Finding>> {
-    let (ip, addresses) = (address::parse(host).ok(), if_supported(client.addresses().await)?);
-    let is_node = node_at(state, host).is_some();
-    let is_floating = addresses.iter().any(|it| it.ips().any(|it| Some(it) == ip));
-    Ok((!is_node && !is_floating).then(|| {
-        Area::Name
-            .warning(host, "it is not a known node or floating IP; assuming that it routes to one")
-    }))
+async fn is_floating_ip(client: &Client, host: &str) -> anyhow::Result<bool> {
+    let Ok(ip) = address::parse(host) else { return Ok(false) };
+    let addresses = if_supported(client.addresses().await)?;
+    Ok(addresses.iter().flat_map(shoal_api::Address::ips).any(|it| it == ip))
+}
+
+/// How a task on a node appears to the filters at the address `to`.
+///
+/// * `to_node` - the node that has this address, unless it is a floating IP.
+fn source_of(task: &Task, node: &Node, to: IpAddr, to_node: Option<&Node>) -> Source {
+    let name = node.hostname().to_owned();
+    let is_on_host = task.spec.iter().any(|it| it.predefined_network() == Some(Predefined::Host));
+    if is_on_host && node.is_at(to) {
+        return Source::Host { node: name };
+    }
+    let data_path = |node: &Node| node.data_path_addr.parse::<IpAddr>().ok();
+    let mut own = [node.addr.parse().ok().map(|it: SocketAddr| it.ip()), data_path(node)];
+    // A node with two addresses uses the one on the network of the destination.
+    if to_node.and_then(data_path) == Some(to) {
+        own.reverse();
+    }
+    match own.into_iter().flatten().find(|it| it.is_ipv4() == to.is_ipv4()) {
+        Some(address) => Source::Tasks { node: name, address },
+        None => Source::Unknown { node: name },
+    }
 }
 
 fn listener(task: &str, sockets: &[SocketAddr], (port, protocol): (u32, Protocol)) -> Finding {
@@ -138,6 +172,45 @@ fn listener(task: &str, sockets: &[SocketAddr], (port, protocol): (u32, Protocol
                 .fix(
                     "Use the program's own port; a published port does not apply between services.",
                 )
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_api::{EndpointSpec, NetworkAttachmentConfig, PortConfig, ServiceSpec, TaskSpec};
+
+    use super::*;
+
+    /// What `doctor` says of the filters, for a task on the node 10.0.0.1.
+    fn verdict(network: &str, to: &str, allowed: &str) -> String {
+        let ports = vec![PortConfig { published_port: 80, target_port: 80, ..<_>::default() }];
+        let allow_from = vec![allowed.to_owned()];
+        let endpoint = Some(EndpointSpec { ports: ports.clone(), allow_from, ..<_>::default() });
+        let spec = Some(ServiceSpec { endpoint, ..ServiceSpec::default() });
+        let services = [Service { spec, ports, ..Service::default() }];
+        let networks = vec![NetworkAttachmentConfig { target: network.into(), ..<_>::default() }];
+        let spec = Some(TaskSpec { networks, ..TaskSpec::default() }.into());
+        let node = Node { id: "n1".into(), addr: "10.0.0.1:2377".into(), ..Node::default() };
+        let source = source_of(&Task { spec, ..<_>::default() }, &node, to.parse().unwrap(), None);
+        let target = format!("[{to}]:80").parse().unwrap();
+        let route = route::filtered(&[source].into(), &target, &services, &BTreeSet::new());
+        route.map_or_else(|it| it, |mut it| it.steps.pop().unwrap()).to_string()
+    }
+
+    #[test]
+    fn a_task_is_filtered_by_its_nodes_address_and_only_the_host_is_exempt() {
+        let lacks = "allow list lacks 10.0.0.1 (the address of the tasks on n1)";
+        for (network, to, allowed, expected) in [
+            ("back", "10.0.0.2", "192.0.2.0/24", lacks),
+            ("back", "10.0.0.1", "192.0.2.0/24", lacks),
+            ("back", "10.0.0.1", "10.0.0.1/32", "it allows 10.0.0.1"),
+            ("back", "fd00::2", "192.0.2.0/24", "not checked"),
+            ("host", "10.0.0.2", "192.0.2.0/24", lacks),
+            ("host", "10.0.0.1", "192.0.2.0/24", "none applies to the host's own processes"),
+        ] {
+            let said = verdict(network, to, allowed);
+            assert!(said.contains(expected), "{network} to {to}: {said}");
         }
     }
 }

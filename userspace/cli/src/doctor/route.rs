@@ -103,7 +103,7 @@ pub(super) fn internal<'s>(
 }
 
 /// To a published port, whoever the client is.
-pub(super) fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Route<'s>, Finding> {
+fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Route<'s>, Finding> {
     let (ip, shown) =
         (address::parse(&to.host).ok(), format!("{}/{}", to.port, to.protocol.word()));
     let fits = |it: &PortConfig| {
@@ -128,17 +128,66 @@ pub(super) fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Rout
     Ok(Route { service, port: port.target_port, is_host_mode: port.is_host(), steps })
 }
 
-/// From a client outside, to a published port.
+/// A client as the filters of a published port see it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    /// A client outside the cluster, or a node's process at another node or at a floating IP.
+    Address(IpAddr),
+    /// The tasks of one node, whose connections have that node's address.
+    Tasks { node: String, address: IpAddr },
+    /// The same, if the cluster knows no address of the destination's family for the node.
+    Unknown { node: String },
+    /// A process of the very node that it connects to, which includes a task on the host network.
+    Host { node: String },
+}
+
+/// To a published port, from each of these sources. The first that a filter drops ends the route.
 ///
 /// * `denied` - the cluster's deny list.
-pub(super) fn external<'s>(
-    client: IpAddr,
+pub(super) fn filtered<'s>(
+    sources: &BTreeSet<Source>,
     to: &Target,
     services: &'s [Service],
     denied: &BTreeSet<IpNetwork>,
 ) -> Result<Route<'s>, Finding> {
     let mut route = published(to, services)?;
     let (service, name) = (route.service, route.service.name());
+    let is_filtered = !denied.is_empty() || service.spec.iter().any(|it| it.access().is_filtered());
+    for source in sources {
+        route.steps.push(match source {
+            Source::Address(client) => screen(service, denied, *client, "")?,
+            Source::Tasks { .. } | Source::Unknown { .. } if !is_filtered => {
+                Area::Filter.ok(name, "the port has none")
+            }
+            Source::Tasks { node, address } => screen(
+                service,
+                denied,
+                *address,
+                &format!(" (the address of the tasks on {node})"),
+            )?,
+            Source::Unknown { node } => Area::Filter.warning(
+                name,
+                format!("not checked: the cluster knows no address of this IP family for {node}"),
+            ),
+            Source::Host { node } => {
+                Area::Filter.ok(name, format!("none applies to the host's own processes on {node}"))
+            }
+        });
+    }
+    route.steps.dedup();
+    Ok(route)
+}
+
+/// What the lists say about one address.
+///
+/// * `whose` - follows the address in messages.
+fn screen(
+    service: &Service,
+    denied: &BTreeSet<IpNetwork>,
+    client: IpAddr,
+    whose: &str,
+) -> Result<Finding, Finding> {
+    let name = service.name();
     let endpoint = service.spec.as_ref().and_then(|it| it.endpoint.clone()).unwrap_or_default();
     let has = |text: &&String| text.parse::<IpNetwork>().is_ok_and(|it| it.contains(client));
     let blocked = |message: String, command: String| {
@@ -147,17 +196,20 @@ pub(super) fn external<'s>(
     let bans = denied.iter().filter(|it| it.contains(client)).map(IpNetwork::to_string);
     let bans = Vec::from_iter(bans).join(" ");
     if !bans.is_empty() {
-        return blocked(format!("the cluster's deny list has {bans}"), format!("deny rm {bans}"));
+        return blocked(
+            format!("the cluster's deny list has {bans}{whose}"),
+            format!("deny rm {bans}"),
+        );
     }
     if let Some(entry) = endpoint.deny_from.iter().find(has) {
         return blocked(
-            format!("its deny list has {entry}"),
+            format!("its deny list has {entry}{whose}"),
             format!("service update --deny-from-rm {entry} {name}"),
         );
     }
     if !endpoint.allow_from.is_empty() && !endpoint.allow_from.iter().any(|it| has(&it)) {
         return blocked(
-            format!("its allow list lacks {client}"),
+            format!("its allow list lacks {client}{whose}"),
             format!("service update --allow-from-add {client} {name}"),
         );
     }
@@ -166,6 +218,5 @@ pub(super) fn external<'s>(
     } else {
         ", within its rate limits"
     };
-    route.steps.push(Area::Filter.ok(name, format!("it allows {client}{limit}")));
-    Ok(route)
+    Ok(Area::Filter.ok(name, format!("it allows {client}{whose}{limit}")))
 }
