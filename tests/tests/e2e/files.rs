@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::needs_root;
 
@@ -164,4 +166,35 @@ fn tasks_read_their_secrets_on_every_host_and_no_other_host_has_them() {
     });
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
     assert!(!mounts.contains("/run/secrets") && !mounts.contains("ramfs"), "{mounts}");
+}
+
+#[test]
+fn a_daemon_that_finds_swap_locks_its_memory_and_its_tasks_do_not_inherit_that() {
+    needs_root!();
+    let cluster = Cluster::up("fs", 1);
+    let lab = &cluster.lab;
+    let kibibytes = |pid: i32, file: &str, key: &str| -> u64 {
+        let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
+        let value = text.lines().find_map(|line| line.strip_prefix(key)).unwrap();
+        value.trim_end_matches("kB").trim().parse().unwrap()
+    };
+    // Swap belongs to the whole machine, so only this daemon is told that there is some.
+    let swaps = lab.dir().join("swaps");
+    fs::write(&swaps, "Filename Type Size Used Priority\n/swap file 8 0 -2\n").unwrap();
+    cluster.must(lab.kill("n1"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let none = None::<&str>;
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none).unwrap();
+            mount(Some(&swaps), "/proc/swaps", none, MsFlags::MS_BIND, none).unwrap();
+            cluster.must(lab.start("n1"));
+        });
+    });
+    cluster.script("n1", &[], &format!("echo {DATA} >key; soon shoal secret create key key"));
+    let task = cluster.shells("web", &["--secret", "key"]).remove(0);
+    let daemon = lab.daemon_pid("n1").unwrap();
+    let [locked, used] = ["Locked:", "Anonymous:"].map(|it| kibibytes(daemon, "smaps_rollup", it));
+    assert!(locked >= used, "{locked} of {used} KiB are locked");
+    assert_eq!(kibibytes(task.pid, "status", "VmLck:"), 0);
 }

@@ -30,6 +30,7 @@ mod runtime;
 mod runtime_service;
 mod sockets;
 mod state;
+mod swap;
 mod user;
 mod volume_report;
 
@@ -109,6 +110,7 @@ pub fn main(config: Config) -> anyhow::Result<()> {
     );
     // A core dump would put the cluster's keys and the tasks' secrets on a disk.
     nix::sys::prctl::set_dumpable(false)?;
+    swap::keep_out()?;
     shoal_agent::files::allow_many();
     shoal_agent::priority::raise();
     let threads = thread::available_parallelism().map_or(THREADS_MIN, usize::from);
