@@ -52,8 +52,8 @@ pub use objects::DATA_PATH_PORT;
 pub use shared::Shared;
 pub use spec::ports::single_ports;
 pub use spec::{
-    autoscale, balancing, constraint, defaults, dirty, external, labels, linux, readiness,
-    schedule, template,
+    api_access, autoscale, balancing, constraint, defaults, dirty, external, labels, linux,
+    readiness, schedule, template,
 };
 pub use storage::files::FileKind;
 pub use storage::{local_volume, stamp, volume_use, writers};

@@ -14,11 +14,12 @@ pub use self::cluster::{
 };
 pub use self::container::InvalidContainer;
 pub use self::devices::{InvalidDevice, InvalidPrivileges, device};
-pub use self::endpoint::{ALLOW_FROM_MAX, InvalidEndpoint, client_network};
+pub use self::endpoint::{ALLOW_FROM_MAX, InvalidEndpoint, allowed_networks, client_network};
 pub use self::files::{InvalidFile, file_spec};
 pub use self::mounts::InvalidMount;
 pub(crate) use self::mounts::plain as plain_path;
 pub use self::network::{InvalidNetwork, network_spec};
+pub use self::restrictions::{IneffectiveRestriction, network_restrictions, service_restrictions};
 pub use self::task::InvalidTask;
 pub use self::warnings::{Warning, network_warnings, service_warnings};
 use crate::limits::{MOST_BACKENDS, MOST_NODES};
@@ -35,6 +36,7 @@ mod endpoint;
 mod files;
 mod mounts;
 mod network;
+mod restrictions;
 mod task;
 mod warnings;
 
@@ -153,6 +155,9 @@ pub enum Invalid {
     /// A label that sets an option is refused.
     #[error(transparent)]
     OptionLabel(#[from] crate::labels::InvalidLabel),
+    /// A setting would protect less than it says.
+    #[error(transparent)]
+    Restriction(#[from] IneffectiveRestriction),
     /// Without an interval the managers would do nothing but write snapshots.
     #[error("snapshot interval must be at least 1 entry")]
     SnapshotInterval,

@@ -44,6 +44,7 @@ pub(crate) fn create(
     labels::apply(&mut spec, None).map_err(Invalid::from)?;
     spec.keep_autoscaled_replicas(None);
     validate::service_spec(&spec)?;
+    validate::service_restrictions(None, &spec).map_err(Invalid::from)?;
     keep_login(&mut spec, None);
     if draft.service_by_name(&spec.name).is_some() {
         return Err(Refusal::NameTaken { name: spec.name });
@@ -108,6 +109,9 @@ pub(crate) fn update(
     // An object that was written in this very step has no version yet that a user could have seen.
     if service.version() != request.version || written {
         return Err(Refusal::OutOfSequence);
+    }
+    if !request.rollback {
+        validate::service_restrictions(service.spec.as_ref(), &spec).map_err(Invalid::from)?;
     }
     check_volumes(draft, &spec)?;
     let old = service.spec.clone().unwrap_or_default();

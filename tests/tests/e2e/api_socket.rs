@@ -38,6 +38,34 @@ fn a_read_only_mount_of_run_has_the_socket_and_changes_nothing_on_the_host() {
     cluster.script("n1", &[], check);
 }
 
+#[test]
+fn a_mount_of_run_gives_full_access_only_with_the_label_that_says_so() {
+    needs_root!();
+    let mut cluster = Cluster::hosts("si", 1);
+    cluster.lab.set("SHOAL_RUNTIME", "native");
+    cluster.must(cluster.lab.form());
+    // The lab's daemons have their sockets elsewhere, so a file stands for them.
+    let script = r#"mkdir -p /run/shoal; own=$(mktemp -p /run/shoal)
+        trap 'rm $own; rmdir --ignore-fail-on-non-empty /run/shoal' EXIT
+        shoal service create -q --update-monitor 0s --stop-grace-period 0s --name agent \
+            --mount type=bind,src=/var/run,dst=/host/run,ro rootfs:/ sleep 1d
+        inside() { shoal task exec agent.1 "$@"; }
+        api=(curl -sS --unix-socket /host/run/docker.sock)
+        is_restricted() {
+            prints agent inside "${api[@]}" api/services
+            prints "is not allowed" inside "${api[@]}" api/swarm
+            inside test ! -e /host$own
+        }
+        is_restricted
+        prints 660 inside stat -c %a /host/run/docker.sock
+        shoal service update -q --label-add shoal.api=full agent
+        prints JoinTokens inside "${api[@]}" api/swarm
+        inside test -e /host$own
+        shoal service update -q --label-rm shoal.api agent
+        is_restricted"#;
+    cluster.script("n1", &[], script);
+}
+
 /// The same for both runtimes.
 pub fn check(cluster: &Cluster, image: &str) {
     let lab = &cluster.lab;

@@ -333,7 +333,7 @@ fn only_allowed_clients_are_answered_and_others_hear_nothing() {
     let cut = http::get_on(&mut stream, "/", Duration::from_secs(1), true);
     assert!(cut.is_err(), "a connection outlived its permission");
 
-    cluster.shoal(&["service", "update", "--quiet", "--allow-from-rm", "10.88.0.101", "web"]);
+    cluster.shoal(&["service", "update", "--quiet", "--allow-from-add", "all", "web"]);
     all_hear(8080, &client, answered);
     all_hear(8081, &other, answered);
     assert_eq!(cluster.shoal(&["service", "ps", "--quiet", "web"]), tasks, "no task was replaced");

@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
+use shoal_api::api_access::ApiAccess;
 use shoal_api::constraint::{abridged, matching};
 use shoal_api::{
     ContainerSpec, Finding, InfoRequest, Mount, MountType, Node, NodeAvailability, NodeState,
-    Predefined, ServiceSpec, Subject, TaskSpec, Volume, escape, labels,
+    Predefined, ServiceSpec, Subject, TaskSpec, Volume, escape,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -78,17 +79,19 @@ pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report>
     Ok(report)
 }
 
-/// Prints the warnings about an update, if it changes what the nodes run.
+/// Prints the warnings about a new service, or about an update that changes what the nodes run.
 ///
 /// # Errors
-/// As [`check`].
-pub async fn warn_of_update(
+/// As [`check`] and [`Report::refuse_api_bypass`].
+pub async fn check_write(
     client: &Client,
     old: Option<&ServiceSpec>,
     new: &ServiceSpec,
 ) -> Result<()> {
     if old.is_none_or(|old| old.task != new.task || node_dependent(old) != node_dependent(new)) {
-        for warning in check(client, &[new]).await?.warnings(|_, _| None) {
+        let report = check(client, &[new]).await?;
+        report.refuse_api_bypass(old, new)?;
+        for warning in report.warnings(|_, _| None) {
             eprintln!("{warning}");
         }
     }
@@ -180,8 +183,8 @@ fn node_dependent(service: &ServiceSpec) -> Option<TaskSpec> {
     }
     (container.image, container.cap_drop) = (whole.image, whole.cap_drop);
     // The managers derive the field from the label, but have not seen this spec yet.
-    let label = service.labels.get(labels::API).or_else(|| whole.labels.get(labels::API));
-    container.api_read_only = label.map_or(whole.api_read_only, |it| it.trim() != "full");
+    let labelled = ContainerSpec { labels: whole.labels, ..ContainerSpec::default() };
+    container.api_read_only = ApiAccess::of(&service.labels, &labelled) == ApiAccess::ReadOnly;
     let mut networks = task.networks.clone();
     networks.retain(|network| Predefined::of(&network.target).is_some());
     Some(TaskSpec { container: Some(container), log_driver, networks, ..TaskSpec::default() })
@@ -246,6 +249,26 @@ impl Report {
         self.findings.iter().map(warning).collect()
     }
 
+    /// Refuses a write that introduces a mount which bypasses `shoal.api=read-only`. The managers
+    /// do so for the default paths of the sockets; only the nodes know other paths.
+    ///
+    /// # Errors
+    /// A node has found such a mount, and the stored service is not a reader that has it already.
+    pub fn refuse_api_bypass(&self, stored: Option<&ServiceSpec>, new: &ServiceSpec) -> Result<()> {
+        let source_at = |spec: &ServiceSpec, target: &str| {
+            let container = node_dependent(spec)?.container.filter(|it| it.api_read_only)?;
+            container.mounts.into_iter().find(|it| it.target == target).map(|it| it.source)
+        };
+        for ((service, Problem { subject, key, message, .. }), nodes) in &self.findings {
+            let is_new = || stored.and_then(|it| source_at(it, key)) != source_at(new, key);
+            if *service == new.name && *subject == Subject::ApiAccess && is_new() {
+                let (nodes, message) = (abridged(nodes.iter().cloned()), escape::terminal(message));
+                bail!("tasks of {service} would have full API access on {nodes}: {message}");
+            }
+        }
+        Ok(())
+    }
+
     /// The services whose tasks every node would reject. None if a node is unchecked.
     pub fn hopeless(&self) -> Vec<&str> {
         let all = self.checked.iter().filter(|_| self.unchecked.is_empty());
@@ -284,6 +307,26 @@ mod tests {
         for kept in [r#""o": "bind""#, r#""/srv""#, r#""max-size": "1m""#, "splunk-token"] {
             assert!(sent.contains(kept), "{kept}: {sent}");
         }
+    }
+
+    #[test]
+    fn only_the_write_that_introduces_a_bypass_of_the_read_only_api_is_refused() {
+        let spec = |label: &str, source: &str| {
+            let (r#type, source, target) = (MountType::Bind.into(), source.into(), "/x".into());
+            let mounts = vec![Mount { r#type, source, target, ..Mount::default() }];
+            let container = Some(ContainerSpec { mounts, ..ContainerSpec::default() });
+            let task = Some(TaskSpec { container, ..TaskSpec::default() }.into());
+            let labels = [("shoal.api".into(), label.into())].into();
+            ServiceSpec { name: "web".into(), labels, task, ..ServiceSpec::default() }
+        };
+        let (subject, mut report) = (Subject::ApiAccess.into(), Report::default());
+        let finding = Finding { subject, key: "/x".into(), ..Finding::default() };
+        report.add("n1", &["web".to_owned()], vec![finding]);
+        let new = spec("read-only", "/srv");
+        for stored in [None, Some(spec("full", "/srv")), Some(spec("read-only", "/opt"))] {
+            assert!(report.refuse_api_bypass(stored.as_ref(), &new).is_err(), "{stored:?}");
+        }
+        report.refuse_api_bypass(Some(&new), &new).unwrap();
     }
 
     #[test]

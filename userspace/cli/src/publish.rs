@@ -80,11 +80,12 @@ fn short(text: &str) -> Result<Vec<PortConfig>, String> {
         None => (text, Protocol::Tcp),
     };
     let (published, target) = ports.rsplit_once(':').unwrap_or(("", ports));
-    let (ip, published) = published.rsplit_once(':').unwrap_or(("", published));
+    let (ip, published) =
+        published.rsplit_once(':').map_or((None, published), |(ip, port)| (Some(ip), port));
     if address::parse(published).is_ok() {
         return Err(format!("the published port is missing: use {published}:PUBLISHED:{target}"));
     }
-    let host_ip = host_ip(ip)?;
+    let host_ip = ip.map_or(Ok(None), host_ip)?;
     let port =
         |published, target| PortConfig { host_ip, ..port_config(published, target, protocol) };
     let targets = range("target", target)?;
@@ -276,6 +277,9 @@ mod tests {
         refused("82-80", "invalid target port range '82-80': it ends before it starts");
         refused("127.0.0.1:80", "the published port is missing: use 127.0.0.1:PUBLISHED:80");
         assert!(parse("localhost:8080:80").unwrap_err().starts_with("invalid IP \"localhost\""));
+        for unset in [":8080:80", "target=80,host_ip="] {
+            assert!(parse(unset).unwrap_err().contains("is a variable unset?"), "{unset}");
+        }
         refused("published=8080", "missing mandatory field 'target'");
         refused(
             "target=80,port=1",

@@ -44,7 +44,7 @@ impl Adapter<Option<Self>, Option<String>> for IpAddress {
     }
 
     fn to_stored(json: Option<String>) -> Result<Option<Self>, Error> {
-        let ip = address::host_ip(&json.unwrap_or_default());
+        let ip = json.map_or(Ok(None), |text| address::host_ip(&text));
         Ok(ip.map_err(|error| Error::Invalid(error.to_string()))?.map(Self::from))
     }
 }

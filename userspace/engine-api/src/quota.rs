@@ -107,7 +107,7 @@ pub async fn enforce(
     let blocks = u32::try_from(blocks).expect("the maximum fits");
     let memory = Arc::clone(budget).try_acquire_many_owned(blocks).map_err(|_| Error {
         status: StatusCode::TOO_MANY_REQUESTS,
-        message: "tasks with shoal.api=read-only have too many unread responses on this node: \
+        message: "tasks with a read-only socket have too many unread responses on this node: \
                   try again in a minute"
             .into(),
     })?;

@@ -17,8 +17,10 @@ pub async fn guard(request: Request, next: Next) -> Response {
     if is_allowed(method, path) && !request.headers().contains_key(UPGRADE) {
         return next.run(request).await;
     }
-    let message =
-        format!("{method} {path} is not allowed: this task has the label shoal.api=read-only");
+    let message = format!(
+        "{method} {path} is not allowed: this task's API socket is read-only without the \
+         label shoal.api=full"
+    );
     Error { status: StatusCode::FORBIDDEN, message }.into_response()
 }
 

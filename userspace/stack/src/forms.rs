@@ -117,12 +117,7 @@ pub(crate) fn service(name: &str, node: &mut Node, origin: &Origin<'_>) -> Resul
         let words = ["CMD-SHELL", command].map(|word| Node::text(&test.at, word));
         test.value = Value::List(words.into());
     }
-    each(map, "ports", |node, text| {
-        if let Some(note) = ports::empty_ip_note(node, text, &what) {
-            origin.note(note);
-        }
-        ports::long(node, text, &what, origin.budget)
-    })?;
+    each(map, "ports", |node, text| ports::long(node, text, &what, origin.budget))?;
     each(map, "volumes", |node, text| {
         let unknown = |option: &str| {
             let note = format!("{what}: volumes: the option {option:?} is ignored: use ro or rw");

@@ -9,7 +9,7 @@ use shoal_api::{PortConfig, Protocol, PublishMode, Words as _, address};
 use crate::at::{Error, Note};
 use crate::budget::Budget;
 use crate::fields::Fields;
-use crate::node::{NODE_BYTES, Node};
+use crate::node::{NODE_BYTES, Node, Value};
 
 /// What one port of a range takes from the budget: all ports of both protocols still fit.
 const PORT_BYTES: usize = 3 * NODE_BYTES;
@@ -27,24 +27,23 @@ pub(crate) fn long(
     let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let (ip, ports) = split_ip(ports);
     let pairs = pairs(ports).map_err(|why| node.at.error(format!("{what}: ports: {why}")))?;
-    budget.take(pairs.len().saturating_mul(PORT_BYTES + protocol.len() + ip.len()), &node.at)?;
+    let bytes = PORT_BYTES + protocol.len() + ip.map_or(0, str::len);
+    budget.take(pairs.len().saturating_mul(bytes), &node.at)?;
     let long = |(published, target): (Option<u16>, u16)| {
         let published = published.map(|port| port.to_string()).unwrap_or_default();
         let entries = [
             ("target", target.to_string()),
             ("published", published),
             ("protocol", protocol.to_ascii_lowercase()),
-            ("host_ip", ip.to_owned()),
         ];
-        Node::map(&node.at, entries)
+        let mut long = Node::map(&node.at, entries);
+        // Also an empty one, which an unset variable leaves, so that reading the port refuses it.
+        if let (Some(ip), Value::Map(map)) = (ip, &mut long.value) {
+            map.insert("host_ip".to_owned(), Node::text(&node.at, ip));
+        }
+        long
     };
     Ok(pairs.into_iter().map(long).collect())
-}
-
-/// Warns of `:8080:80`, which is what an unset variable leaves. The long form has no trace of it.
-pub(crate) fn empty_ip_note(node: &Node, text: &str, what: &str) -> Option<Note> {
-    let (ip, ports) = split_ip(text);
-    ip_note(node, ip, what).filter(|_| ip.is_empty() && ports != text)
 }
 
 fn ip_note(node: &Node, ip: &str, what: &str) -> Option<Note> {
@@ -68,9 +67,10 @@ fn pairs(text: &str) -> Result<Vec<(Option<u16>, u16)>, String> {
     Ok(published.map(Some).zip(targets).collect())
 }
 
-/// The IP of `127.0.0.1:8080:80`, which is empty if there is none, and the ports.
-fn split_ip(text: &str) -> (&str, &str) {
-    text.rmatch_indices(':').nth(1).map_or(("", text), |(at, _)| (&text[..at], &text[at + 1..]))
+/// The IP of `127.0.0.1:8080:80`, if there is one, and the ports.
+fn split_ip(text: &str) -> (Option<&str>, &str) {
+    let colon = text.rmatch_indices(':').nth(1);
+    colon.map_or((None, text), |(at, _)| (Some(&text[..at]), &text[at + 1..]))
 }
 
 fn range(text: &str) -> Result<RangeInclusive<u16>, String> {
@@ -184,6 +184,9 @@ mod tests {
         assert_eq!(ip("[2001:db8::80]:53:53/udp"), Ok(Some("2001:db8::80".into())));
         assert_eq!(ip("::1::80"), Ok(Some("::1".into())));
         assert_eq!(ip("0.0.0.0:80:80"), Ok(None));
+        for unset in [":5432:5432", "::5432"] {
+            assert!(ip(unset).unwrap_err().contains("is a variable unset?"), "{unset}");
+        }
         assert!(ip("localhost:5432:5432").unwrap_err().contains("invalid IP \"localhost\""));
     }
 }

@@ -148,7 +148,7 @@ pub(crate) fn read(
     let mut on_all_addresses = HashSet::new();
     for node in fields.list("ports")? {
         let port = ports::port(node, &what, notes)?;
-        if port.host_ip.is_none() && node.text_of("host_ip").is_some_and(|ip| !ip.is_empty()) {
+        if port.host_ip.is_none() && node.text_of("host_ip").is_some() {
             on_all_addresses.insert(port);
         }
         if is_discarded(&task, port) {

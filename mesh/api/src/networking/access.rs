@@ -1,6 +1,6 @@
 //! Who can reach a service from outside the cluster, and how a write changes that.
 //!
-//! [`ServiceSpec::access`] is the one definition that warnings, plans and `doctor` share. The nodes
+//! [`ServiceSpec::access`] is the one definition that refusals, warnings and plans share. The nodes
 //! enforce it; see `plan/screening.rs` in the crate `routing`.
 
 mod addresses;
@@ -15,7 +15,7 @@ use ipnetwork::IpNetwork;
 
 use self::clients::Clients;
 pub use self::nodes::{banned_nodes_warning, hostnames};
-use crate::{PortConfig, Predefined, Protocol, ServiceSpec, labels, single_ports};
+use crate::{PortConfig, Predefined, Protocol, ServiceSpec, single_ports};
 
 /// Items that a message names before it counts the rest.
 const LISTED_MAX: usize = 10;
@@ -28,6 +28,29 @@ pub struct Access {
     /// Then every port on which a task listens is open, and only published ones are filtered.
     is_on_host_network: bool,
     filters: Filters,
+}
+
+/// Why no packet for a service meets its filters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unfiltered {
+    /// Its tasks' ports are open to everyone.
+    #[error(
+        "no port is published, and other ports on the host network are not filtered. Name each \
+         port to filter with --publish mode=host,published=PORT,target=PORT"
+    )]
+    HostNetwork,
+    /// Only other tasks reach it.
+    #[error(
+        "no port is published, and overlay networks are not filtered. Publish a port, or use a \
+         separate network to isolate the service from others"
+    )]
+    NoPort,
+    /// Only the nodes' own processes reach it.
+    #[error(
+        "all ports are on the loopback, and a node's own processes are not filtered. Remove the \
+         filter, or publish on another address"
+    )]
+    Loopback,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,7 +68,7 @@ enum Port {
 }
 
 impl ServiceSpec {
-    /// Who can reach the service. Its labels must have been [applied](labels::apply).
+    /// Who can reach the service. Its labels must have been [applied](crate::labels::apply).
     #[must_use]
     pub fn access(&self) -> Access {
         let limit = |rate: u32| (rate != 0).then_some(rate);
@@ -62,14 +85,13 @@ impl ServiceSpec {
     }
 }
 
-/// Says how a write widens access, and which of its restrictions and labels have no effect.
+/// Says how a write widens access, and which of its filters another one overrides.
 #[must_use]
 pub fn warnings(before: Option<&ServiceSpec>, now: &ServiceSpec) -> Vec<String> {
-    let known = before.map(labels::ineffective).unwrap_or_default();
-    let mut texts: Vec<String> = labels::ineffective(now).difference(&known).cloned().collect();
+    let mut texts = Vec::new();
     let (old, new) = (before.map(ServiceSpec::access), now.access());
     if old.as_ref() != Some(&new) {
-        texts.extend(new.ineffective());
+        texts.extend(new.filters.overridden());
         let wider = old.iter().flat_map(|old| new.widenings(old));
         texts.extend(wider.map(|how| format!("this change {how}")));
     }
@@ -136,35 +158,39 @@ impl Access {
         opened.into_iter().filter_map(text).collect()
     }
 
-    /// The restrictions that keep nobody out, and why.
-    fn ineffective(&self) -> Vec<String> {
-        let Some(flags) = listed(self.filters.flags()) else { return Vec::new() };
-        let why = if self.ports.is_empty() && self.is_on_host_network {
-            "no port is published. Name each port to filter with --publish \
-             mode=host,published=PORT,target=PORT"
-        } else if self.ports.is_empty() {
-            "no port is published, and overlay networks are not filtered. To isolate it from other \
-             services, use a separate network"
-        } else if self.ports.iter().all(|(_, ip)| ip.is_some_and(|ip| ip.is_loopback())) {
-            "all ports are on the loopback, and a node's own processes are not filtered"
-        } else {
-            return self.filters.overridden();
-        };
-        vec![format!("{flags} can have no effect: {why}")]
+    pub(crate) fn allowed(&self) -> &BTreeSet<IpNetwork> {
+        &self.filters.clients.allowed
+    }
+
+    /// Whether its allow list excludes any client. It does not if it is empty, or has `all`.
+    pub(crate) fn has_allow_list(&self) -> bool {
+        let families = self.allowed().iter().filter(|it| it.prefix() == 0).count();
+        !self.allowed().is_empty() && families < 2
+    }
+
+    /// Each entry of a list and each rate limit that is meant to keep clients out, as a flag.
+    pub(crate) fn filters(&self) -> Vec<String> {
+        let allowed = self.allowed().iter().filter(|_| self.has_allow_list());
+        let allowed = allowed.map(|it| format!("--allow-from {it}"));
+        let denied = self.denied().iter().map(|it| format!("--deny-from {it}"));
+        let rates = self.filters.rates().map(|(flag, rate)| Some(format!("{flag} {}/s", rate?)));
+        allowed.chain(denied).chain(rates.into_iter().flatten()).collect()
+    }
+
+    /// Why filters would not apply to the service, if they would not.
+    pub(crate) fn unfiltered(&self) -> Option<Unfiltered> {
+        let is_local = |(_, ip): &(Port, Option<IpAddr>)| ip.is_some_and(|ip| ip.is_loopback());
+        match (self.ports.is_empty(), self.is_on_host_network) {
+            (true, true) => Some(Unfiltered::HostNetwork),
+            (true, false) => Some(Unfiltered::NoPort),
+            (false, _) => self.ports.iter().all(is_local).then_some(Unfiltered::Loopback),
+        }
     }
 }
 
 impl Filters {
     fn rates(&self) -> [(&'static str, Option<u32>); 2] {
         [("--limit-rate", self.rate), ("--limit-client-rate", self.client_rate)]
-    }
-
-    /// The flags of those that are set.
-    fn flags(&self) -> impl Iterator<Item = &'static str> {
-        let Clients { allowed, denied } = &self.clients;
-        let lists = [("--allow-from", !allowed.is_empty()), ("--deny-from", !denied.is_empty())];
-        let rates = self.rates().map(|(flag, rate)| (flag, rate.is_some()));
-        lists.into_iter().chain(rates).filter_map(|(flag, is_set)| is_set.then_some(flag))
     }
 
     fn widenings(&self, old: &Self) -> Vec<String> {
@@ -229,4 +255,4 @@ fn listed(items: impl IntoIterator<Item = impl Display>) -> Option<String> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -16,6 +16,11 @@ pub enum InvalidAddress {
     NoIp,
     #[error("invalid IP \"{0}\": expected one like 192.0.2.80 or 2001:db8::80, without a prefix")]
     NotIp(String),
+    #[error(
+        "an empty address does not restrict the port: is a variable unset? To publish on all \
+         addresses, omit the address or write [::]"
+    )]
+    Empty,
     #[error("{ip} cannot be a floating IP: {why}")]
     Unusable { ip: IpAddr, why: &'static str },
     #[error("invalid announce mode: use arp, route or none")]
@@ -62,23 +67,21 @@ pub fn parse(text: &str) -> Result<IpAddr, InvalidAddress> {
 /// mean.
 ///
 /// # Errors
-/// It is no IP.
+/// It is no IP. An empty text is what an unset variable leaves, and must not open the port.
 pub fn host_ip(text: &str) -> Result<Option<IpAddr>, InvalidAddress> {
-    let ip = (!text.is_empty()).then(|| parse(text)).transpose()?;
-    Ok(ip.filter(|ip| !ip.is_unspecified()))
+    if text.is_empty() {
+        return Err(InvalidAddress::Empty);
+    }
+    Ok(Some(parse(text)?).filter(|ip| !ip.is_unspecified()))
 }
 
 /// Warns of an address of a published port that opens it more widely than it seems to.
 #[must_use]
 pub fn host_ip_warning(text: &str) -> Option<&'static str> {
-    match text {
-        "" => Some("an empty address does not restrict the port: is a variable unset?"),
-        "0.0.0.0" => Some(
-            "0.0.0.0 publishes the port over IPv6, too. Write [::] to mean that, or allow only \
-             IPv4 clients with the allow list 0.0.0.0/0",
-        ),
-        _ => None,
-    }
+    (text == "0.0.0.0").then_some(
+        "0.0.0.0 publishes the port over IPv6, too. Write [::] to mean that, or allow only IPv4 \
+         clients with the allow list 0.0.0.0/0",
+    )
 }
 
 /// Why no node serves published ports on this IP.
@@ -142,10 +145,11 @@ mod tests {
 
     #[test]
     fn an_unspecified_host_ip_means_all() {
-        for all in ["", "0.0.0.0", "::", "[::]"] {
+        for all in ["0.0.0.0", "::", "[::]"] {
             assert_eq!(host_ip(all), Ok(None));
         }
         assert_eq!(host_ip("[::1]"), Ok(Some("::1".parse().unwrap())));
         assert!(host_ip("localhost").is_err());
+        assert_eq!(host_ip(""), Err(InvalidAddress::Empty));
     }
 }

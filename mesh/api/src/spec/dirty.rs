@@ -5,13 +5,18 @@
 //! placement, restart policy, labels, replicas, update config, volume overlap, and the login for
 //! the image's registry. Ports in ingress mode are served by the nodes, so they matter only if the
 //! service gets its first or loses its last one: only then its tasks get an address, or need none.
+//! The label `shoal.api=full` matters where it decides which API socket a task has mounted.
 //!
 //! Source: `SwarmKit`, manager/orchestrator/task.go, `IsTaskDirty`, which also replaces tasks if
 //! the restart policy or any port changed.
 
+use std::collections::BTreeMap;
+
+use crate::api_access::ApiAccess;
 use crate::readiness::Probe;
 use crate::{
-    ContainerSpec, PortConfig, ReadinessCheck, Service, ServiceSpec, Task, TaskSpec, single_ports,
+    ContainerSpec, Mount, PortConfig, ReadinessCheck, Service, ServiceSpec, Task, TaskSpec,
+    single_ports,
 };
 
 /// Whether tasks of the old spec are up to date under the new one. The spec version stays then.
@@ -26,6 +31,8 @@ pub fn stands_for(old: &ServiceSpec, new: &ServiceSpec) -> bool {
 #[must_use]
 pub fn same_tasks(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     essence(old.task.as_deref()) == essence(new.task.as_deref())
+        && implies_full_api(&old.labels, old.task.as_deref())
+            == implies_full_api(&new.labels, new.task.as_deref())
 }
 
 /// Whether both specs have the same constraints and platforms.
@@ -42,8 +49,18 @@ pub fn is_current(service: &Service, task: &Task) -> bool {
     task.spec_version == service.spec_version
         || (essence(task.spec.as_deref())
             == essence(service.spec.as_ref().and_then(|spec| spec.task.as_deref()))
+            && implies_full_api(&task.service_labels, task.spec.as_deref())
+                == service.spec.iter().any(|it| implies_full_api(&it.labels, it.task.as_deref()))
             && ports_stand(&task.ports, &service.ports)
             && same_check_port(task.readiness(), &task.ports, &service.ports))
+}
+
+/// Whether a mount of `/var/run` gives a task the API socket with all routes.
+fn implies_full_api(service_labels: &BTreeMap<String, String>, spec: Option<&TaskSpec>) -> bool {
+    spec.and_then(|spec| spec.container.as_ref()).is_some_and(|container| {
+        ApiAccess::of(service_labels, container) == ApiAccess::Full
+            && container.mounts.iter().any(Mount::implies_api_socket)
+    })
 }
 
 /// `--ready tcp` probes a port that the task was created with.
@@ -88,7 +105,7 @@ mod tests {
 
     #[test]
     fn what_a_client_sends_though_it_says_nothing_replaces_no_task() {
-        let mount = crate::Mount::default();
+        let mount = Mount::default();
         let container = ContainerSpec { mounts: vec![mount], ..ContainerSpec::default() };
         let old = TaskSpec { container: Some(container), ..TaskSpec::default() };
         let mut new = TaskSpec { log_driver: Some(<_>::default()), ..old.clone() };

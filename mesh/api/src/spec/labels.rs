@@ -7,12 +7,10 @@
 
 mod publish;
 
-use std::collections::BTreeSet;
-
 pub use self::publish::{PUBLISH, bind_ports};
 use crate::spec::options::OPTIONS;
 pub use crate::spec::options::{InvalidLabel, affinity};
-use crate::{Autoscale, ServiceSpec, escape, suggest};
+use crate::{Autoscale, ServiceSpec};
 
 /// Names the stack of a service, container, network, secret, config or volume.
 pub const STACK: &str = "com.docker.stack.namespace";
@@ -46,27 +44,19 @@ pub fn apply(spec: &mut ServiceSpec, stored: Option<&ServiceSpec>) -> Result<(),
     api(spec)
 }
 
-/// A warning for each label `shoal.NAME` that is misspelled, or on the container.
-pub(crate) fn ineffective(spec: &ServiceSpec) -> BTreeSet<String> {
-    let is_ours = |key: &&String| key.to_ascii_lowercase().starts_with("shoal.") && *key != API;
-    let known = || OPTIONS.iter().map(|it| format!("shoal.{}", it.name())).chain([API.into()]);
-    let is_option = |key: &str| key.starts_with(PUBLISH) || known().any(|it| it == key);
-    let unknown = spec.labels.keys().filter(is_ours).filter(|key| !is_option(key)).map(|key| {
-        let (hint, all) = (suggest::hint(key, known()), Vec::from_iter(known()).join(", "));
-        let key = escape::terminal(key);
-        format!("the label {key} is not a known option{hint}. Valid labels: {all}, {PUBLISH}PORT")
-    });
-    let container = spec.task.as_ref().and_then(|task| task.container.as_ref());
-    let misplaced = container.into_iter().flat_map(|it| it.labels.keys()).filter(is_ours);
-    let misplaced = misplaced.map(|key| {
-        format!(
-            "{} has no effect as a container label. Use --label, or deploy.labels in a Compose \
-             file",
-            escape::terminal(key)
-        )
-    });
-    // The response must stay small, however many labels a spec has.
-    unknown.chain(misplaced).take(100).collect()
+/// Whether a label's key has Shoal's prefix, in any case.
+pub(crate) fn is_reserved(key: &str) -> bool {
+    key.get(.."shoal.".len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case("shoal."))
+}
+
+/// Whether a service's label sets an option.
+pub(crate) fn is_option(key: &str) -> bool {
+    key.starts_with(PUBLISH) || known().any(|it| it == key)
+}
+
+/// The keys of all options, apart from those that begin with [`PUBLISH`].
+pub(crate) fn known() -> impl Iterator<Item = String> {
+    OPTIONS.iter().map(|it| format!("shoal.{}", it.name())).chain([API.into()])
 }
 
 /// Either label suffices to make the API read-only.

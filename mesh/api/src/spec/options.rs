@@ -1,7 +1,7 @@
 //! Shoal's own service options: flag and label, feature level, field and parser of each.
 
 use crate::duration::{nanos, nanos_or_never};
-use crate::validate::client_network;
+use crate::validate::{allowed_networks, client_network};
 use crate::{
     Affinity, ServiceSpec, Words as _, autoscale, balancing, deny_list, escape, external, rate,
     readiness, schedule, writers,
@@ -170,9 +170,10 @@ pub fn affinity(word: &str) -> Result<Affinity, String> {
 /// An empty list is refused: a variable that is not set must not open a port to everybody.
 fn networks(text: &str) -> Result<Vec<String>, String> {
     let network = |word| client_network(word).map(|it| it.to_string()).map_err(|it| it.to_string());
-    let networks: Vec<String> = words(text).map(network).collect::<Result<_, _>>()?;
+    let networks: Vec<String> =
+        words(text).flat_map(allowed_networks).map(network).collect::<Result<_, _>>()?;
     if networks.is_empty() {
-        return Err("use networks such as 10.0.0.0/8, separated by commas".to_owned());
+        return Err("use networks such as 10.0.0.0/8, separated by commas, or all".to_owned());
     }
     Ok(networks)
 }

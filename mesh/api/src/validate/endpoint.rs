@@ -136,6 +136,13 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result<(), InvalidEndpoint> {
     Ok(())
 }
 
+/// The networks that an entry of an allow list stands for: the word `all` for every client of both
+/// families, and any other text for itself.
+#[must_use]
+pub fn allowed_networks(word: &str) -> Vec<&str> {
+    if word == "all" { vec!["0.0.0.0/0", "::/0"] } else { vec![word] }
+}
+
 /// Reads a network whose clients are allowed.
 ///
 /// # Errors

@@ -168,6 +168,6 @@ fn what_has_no_effect_in_swarm_either_is_accepted_with_a_warning() {
             let check = task.container.as_mut().unwrap().healthcheck.get_or_insert_default();
             check.test = vec!["curl".into(), "localhost".into()];
         },
-        &["the health check is off: put CMD or CMD-SHELL before \"curl\""],
+        &["the health check is off: put CMD or CMD-SHELL before its command"],
     );
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::restrictions::is_mistaken_for_encryption;
 use crate::encryption::OPTION;
 use crate::{MTU_OPTION, NetworkSpec, Node, ServiceSpec, constraint, generic_resource};
 
@@ -63,8 +64,9 @@ pub fn service_warnings(spec: &ServiceSpec) -> Vec<Warning> {
             warn(&["healthcheck", "test"], text.to_owned());
         }
         [kind, ..] if !matches!(kind.as_str(), "NONE" | "CMD" | "CMD-SHELL") => {
-            let text = format!("the health check is off: put CMD or CMD-SHELL before {kind:?}");
-            warn(&["healthcheck", "test"], text);
+            // Without the command, which may hold a password.
+            let text = "the health check is off: put CMD or CMD-SHELL before its command";
+            warn(&["healthcheck", "test"], text.to_owned());
         }
         _ => {}
     }
@@ -77,9 +79,7 @@ pub fn network_warnings(spec: &NetworkSpec) -> Vec<Warning> {
     let idle = spec.options.keys().filter(|name| ![MTU_OPTION, OPTION].contains(&name.as_str()));
     let warning = |name: &String| {
         let mut text = format!("the network option {name:?} has no effect");
-        // `secure` is Docker's former name for it.
-        let lowercase = name.to_lowercase();
-        if !spec.is_encrypted() && (lowercase.contains("crypt") || lowercase == "secure") {
+        if is_mistaken_for_encryption(spec, name) {
             text += &format!(", so the network is not encrypted: the option is {OPTION:?}");
         }
         Warning { keys: &["driver_opts"], text }

@@ -198,7 +198,13 @@ fn a_task_on_the_host_network_is_never_without_its_filters() {
     edge.task.as_mut().unwrap().networks.push(host);
     bed.deploy(edge);
     assert_eq!(bed.nodes_of("edge"), ["n2"], "0.2.0 would ignore the list");
-    bed.update("edge", |spec| spec.endpoint.as_mut().unwrap().ports.clear()).unwrap();
+    let unpublish = |spec: &mut ServiceSpec| spec.endpoint.as_mut().unwrap().ports.clear();
+    assert!(bed.update("edge", unpublish).unwrap_err().to_string().contains("mode=host"));
+    bed.update("edge", |spec| {
+        unpublish(spec);
+        spec.task.as_mut().unwrap().networks.clear();
+    })
+    .unwrap();
     let mut changes = bed.sent.iter().flat_map(|(_, sent)| &sent.changes);
     assert!(!changes.any(|it| it.remove && matches!(it.item, Some(Item::Service(_)))));
 }

@@ -52,7 +52,7 @@ fn a_port_conflicts_only_on_the_same_address_and_older_nodes_never_see_it() {
     let is_bound = |item: &Item| matches!(item, Item::Service(it) if it.ports.is_empty() && it.bound_ports.len() == 1);
     assert!(sent(&mut bed).iter().any(is_bound));
     bed.create(on("2001:db8::80", "b")).unwrap();
-    bed.create(on("", "c")).unwrap();
+    bed.create(on("::", "c")).unwrap();
     for (ip, holder) in [("192.0.2.80", "'a'"), ("::ffff:192.0.2.80", "'a'"), ("0.0.0.0", "'c'")] {
         let said = bed.create(on(ip, "d")).unwrap_err().to_string();
         assert!(said.contains(holder), "{ip}: {said}");

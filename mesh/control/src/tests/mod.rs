@@ -36,6 +36,7 @@ mod replicated_cost;
 mod replicated_model;
 mod requests;
 mod restart;
+mod restrictions;
 mod samples;
 mod scheduler;
 mod scheduler_model;

@@ -43,6 +43,7 @@ pub(crate) fn create(
     // Clients use both versions of IP, so the ingress network always has IPv6.
     spec.ipv6 |= spec.ingress;
     validate::network_spec(&spec)?;
+    validate::network_restrictions(&spec).map_err(Invalid::from)?;
     if let Some(ingress) = draft.ingress_network().filter(|_| spec.ingress) {
         return Err(Refusal::IngressNetworkExists { id: ingress.id.clone() });
     }

@@ -1,4 +1,4 @@
-//! Restrictions are enforced, or the user is told that they are not.
+//! Restrictions are enforced, or the write that asks for them is refused.
 
 use shoal_tests::cluster::Cluster;
 use shoal_tests::lab::{CLIENT, checked};
@@ -47,14 +47,37 @@ fn filters_apply_to_ports_on_the_host_network() {
 }
 
 #[test]
-fn both_clients_warn_of_wider_access_and_of_restrictions_without_effect() {
+fn both_clients_refuse_a_restriction_that_would_not_hold() {
+    needs_root!();
+    let cluster = Cluster::up_with("rh", 1, 0);
+    let script = r#"for client in shoal docker; do
+            create() { $client service create -d --no-resolve-image --replicas 0 --name web "$@" x; }
+            list=allow-from=10.99.0.0/16
+            fails "is not a known option" create -p 81:80 -l shoal.allow_from=10.99.0.0/16
+            fails "as a container label" create -p 81:80 --container-label shoal.$list
+            fails "no port is published" create -l shoal.limit-rate=5/s
+            fails "mode=host" create --network host -l shoal.$list
+            fails "full access" create -l shoal.api=read-only --mount type=bind,src=/,dst=/host
+            create -p 81:80 -l shoal.$list
+            fails "open to all clients" $client service update -d --label-rm shoal.allow-from web
+            prints "allows more clients" $client service update -d --label-add shoal.allow-from=all web
+            $client service rm web
+        done
+        shoal service create -d --no-resolve-image --replicas 0 --name web -p 82:80 --$list x
+        fails "open to all clients" shoal service update -d --allow-from-rm 10.99.0.0/16 web
+        echo 'services: {db: {image: x, ports: ["${UNSET}:83:80"]}}' >unset.yml
+        for flag in --dry-run -d; do fails "empty address" shoal stack deploy $flag -c unset.yml s; done"#;
+    cluster.script("n1", &[], script);
+}
+
+#[test]
+fn both_clients_warn_of_wider_access() {
     needs_root!();
     let cluster = Cluster::up_with("iv", 1, 0);
     for (client, port) in [("shoal", 81), ("docker", 82)] {
         let says = |verb: &str, texts| says(&cluster, &format!("{client} {verb} {client}"), texts);
         let create = format!("service create -d --no-resolve-image --replicas 0 --name {client}");
-        let labels = "-l shoal.limit_rate=5/s -l shoal.limit-rate=5/s";
-        says(&format!("{create} {labels}"), &["is not a known option", "can have no effect"]);
+        says(&create, &[]);
         says(&format!("service update -d --publish-add {port}:80"), &["/tcp on all addresses"]);
         says("service update -d --label-add shoal.allow-from=10.99.0.0/16", &[]);
         says("service rollback -d", &["removes the allow list"]);

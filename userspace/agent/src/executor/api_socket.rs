@@ -4,59 +4,96 @@
 
 use std::path::{Path, PathBuf};
 
-use shoal_api::{BindPropagation, ContainerSpec, Finding, Mount, MountType, Subject, Task, labels};
+use shoal_api::api_access::{ApiAccess, DAEMON_DIRECTORY};
+use shoal_api::{ContainerSpec, Finding, Mount, MountType, Subject, Task};
 
 use super::findings::{Findings, literal_mounts};
 
 /// Where stack files expect a Docker Engine.
 const ENGINE: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
-/// The socket with all routes, or the one that can only list and watch.
-#[must_use]
-pub fn path(state_dir: &Path, read_only: bool) -> PathBuf {
-    state_dir.join("api").join(if read_only { "read-only.sock" } else { "docker.sock" })
+/// Size of the tmpfs that covers the daemon's directory. It holds at most mount points.
+const COVER_BYTES: u64 = 64 << 10;
+
+/// One of the daemon's sockets for tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Socket {
+    /// All routes, for root and one group.
+    Full,
+    /// Lists and watches, for every user of a task with `shoal.api=read-only`.
+    ReadOnly,
+    /// Lists and watches, for root and one group: the task has not asked for a socket.
+    Implied,
 }
 
-/// Whether the task is meant to read only. An older manager stores the label unchecked and leaves
-/// the field unset, so any label but `full` counts.
+impl Socket {
+    /// The one for a mount that names the socket.
+    pub(super) fn named(container: &ContainerSpec) -> Self {
+        if container.api_read_only { Self::ReadOnly } else { Self::Full }
+    }
+
+    /// The one for a mount of its directory.
+    fn in_directory(access: ApiAccess) -> Self {
+        match access {
+            ApiAccess::ReadOnly => Self::ReadOnly,
+            ApiAccess::Unstated => Self::Implied,
+            ApiAccess::Full => Self::Full,
+        }
+    }
+
+    /// Where the daemon serves it.
+    #[must_use]
+    pub fn path(self, state_dir: &Path) -> PathBuf {
+        state_dir.join("api").join(match self {
+            Self::Full => "docker.sock",
+            Self::ReadOnly => "read-only.sock",
+            Self::Implied => "implied.sock",
+        })
+    }
+
+    /// Its path, if it is to be mounted in the place of this source of a bind mount.
+    pub(super) fn substitute(self, source: &Path, state_dir: &Path) -> Option<PathBuf> {
+        // A task that is meant to read must not get `api_socket`, or an engine's socket elsewhere.
+        let is_api = ENGINE.iter().any(|engine| source == Path::new(engine))
+            || (self != Self::Full && source.ends_with("docker.sock"));
+        is_api.then(|| self.path(state_dir))
+    }
+}
+
+/// Whether the task is meant to read only.
 pub(crate) fn is_read_only(task: &Task, container: &ContainerSpec) -> bool {
-    let values = [&task.service_labels, &container.labels].map(|it| it.get(labels::API));
-    container.api_read_only || values.into_iter().flatten().any(|value| value.trim() != "full")
+    ApiAccess::of(&task.service_labels, container) == ApiAccess::ReadOnly
 }
 
-/// The socket to mount in the place of a bind mount's source, if that source means the API.
-pub(super) fn substitute(
-    source: &Path,
-    container: &ContainerSpec,
-    state_dir: &Path,
-) -> Option<PathBuf> {
-    // A task that is meant to read must not get `api_socket`, or an engine's socket elsewhere.
-    let is_api = ENGINE.iter().any(|engine| source == Path::new(engine))
-        || (container.api_read_only && source.ends_with("docker.sock"));
-    is_api.then(|| path(state_dir, container.api_read_only))
+/// The mounts that those of `/var/run` imply, and the socket for them. Unless the task has full
+/// access, one of them covers the directory of the daemon's own sockets.
+pub(super) fn implied(task: &Task, container: &ContainerSpec) -> (Vec<Mount>, Socket) {
+    let socket = Socket::in_directory(ApiAccess::of(&task.service_labels, container));
+    let covers = socket != Socket::Full && Path::new("/run").join(DAEMON_DIRECTORY).is_dir();
+    (inside_directories(container, covers), socket)
 }
 
-/// The mounts of the socket that those of its directory imply.
-pub(super) fn implied(container: &ContainerSpec) -> impl Iterator<Item = Mount> {
-    use BindPropagation::{Private, Rprivate};
-    // `/var/run` is a symlink in most images.
-    let place = |path: &str| PathBuf::from(path.replacen("/var/run/", "/run/", 1));
-    // With propagation, the task must see the very directory of the host.
-    let binds = container.mounts.iter().filter(|it| {
-        it.r#type() == MountType::Bind && matches!(it.propagation(), Private | Rprivate)
-    });
-    binds.filter_map(move |directory| {
-        let source =
-            ENGINE.iter().find(|it| Path::new(it).parent() == Some(directory.source.as_ref()))?;
-        let target = format!("{}/docker.sock", directory.target.trim_end_matches('/'));
-        let is_free = container.mounts.iter().all(|it| place(&it.target) != place(&target));
-        is_free.then(|| Mount {
-            source: (*source).into(),
-            target,
+fn inside_directories(container: &ContainerSpec, covers: bool) -> Vec<Mount> {
+    let mut mounts = Vec::new();
+    for directory in container.mounts.iter().filter(|it| it.implies_api_socket()) {
+        let inside = |name: &str| format!("{}/{name}", directory.target.trim_end_matches('/'));
+        mounts.push(Mount {
+            source: ENGINE[0].into(),
+            target: inside("docker.sock"),
             propagation: None,
             ..directory.clone()
-        })
-    })
+        });
+        mounts.extend(covers.then(|| Mount {
+            r#type: MountType::Tmpfs.into(),
+            target: inside(DAEMON_DIRECTORY),
+            tmpfs_size_bytes: COVER_BYTES,
+            ..Mount::default()
+        }));
+    }
+    // `/var/run` is a symlink in most images.
+    let place = |path: &str| PathBuf::from(path.replacen("/var/run/", "/run/", 1));
+    mounts.retain(|new| container.mounts.iter().all(|it| place(&it.target) != place(&new.target)));
+    mounts
 }
 
 /// Notes the mounts through which a task that is meant to read reaches a socket with all routes.
@@ -69,10 +106,15 @@ pub(super) fn check(
     let binds = literal_mounts(container).filter(|it| it.r#type() == MountType::Bind);
     for mount in binds.filter(|_| container.api_read_only) {
         let source = Path::new(&mount.source);
+        let is_covered = |inside: &Path| {
+            mount.implies_api_socket()
+                && (inside == Path::new("docker.sock") || inside.starts_with(DAEMON_DIRECTORY))
+        };
         let mut sockets = sockets.iter().filter_map(|socket| socket.canonicalize().ok());
-        if substitute(source, container, state_dir).is_none()
+        if Socket::ReadOnly.substitute(source, state_dir).is_none()
             && let Ok(source) = source.canonicalize()
-            && let Some(socket) = sockets.find(|socket| socket.starts_with(&source))
+            && let Some(socket) =
+                sockets.find(|socket| socket.strip_prefix(&source).is_ok_and(|it| !is_covered(it)))
         {
             let message = format!(
                 "the mount of {} exposes {}, which shoal.api=read-only does not restrict; mount \
@@ -88,18 +130,18 @@ pub(super) fn check(
 
 #[cfg(test)]
 mod tests {
+    use shoal_api::{BindPropagation, labels};
+
     use super::*;
+
+    fn bind(source: &str, target: &str) -> Mount {
+        let (source, target) = (source.into(), target.into());
+        Mount { r#type: MountType::Bind.into(), source, target, ..Mount::default() }
+    }
 
     #[test]
     fn a_mount_of_its_directory_implies_the_socket_unless_it_is_shared_or_explicit() {
-        let bind = |source: &str, target: &str| Mount {
-            r#type: MountType::Bind.into(),
-            source: source.into(),
-            target: target.into(),
-            ..Mount::default()
-        };
-        let of =
-            |mounts| Vec::from_iter(implied(&ContainerSpec { mounts, ..ContainerSpec::default() }));
+        let of = |mounts| inside_directories(&ContainerSpec { mounts, ..<_>::default() }, false);
         assert_eq!(of(vec![bind("/var/run/", "/host/")]), [bind(ENGINE[0], "/host/docker.sock")]);
         assert_eq!(
             of(vec![bind("/run", "/run"), bind("/dev/null", ENGINE[0]), bind("/", "/x")]),
@@ -107,6 +149,20 @@ mod tests {
         );
         let propagation = Some(BindPropagation::Rshared.into());
         assert_eq!(of(vec![Mount { propagation, ..bind("/run", "/run") }]), []);
+    }
+
+    #[test]
+    fn an_implied_socket_has_all_routes_only_with_the_label_that_says_so() {
+        let container = ContainerSpec { mounts: vec![bind("/run", "/host")], ..<_>::default() };
+        for (value, expected) in [
+            (None, Socket::Implied),
+            (Some("read-only"), Socket::ReadOnly),
+            (Some("full"), Socket::Full),
+        ] {
+            let service_labels = value.iter().map(|&it| (labels::API.into(), it.into())).collect();
+            let task = Task { service_labels, ..Task::default() };
+            assert_eq!(implied(&task, &container).1, expected);
+        }
     }
 
     #[test]
@@ -144,7 +200,7 @@ mod tests {
     fn the_engines_socket_means_the_nodes_api() {
         let check = |source: &str, api_read_only, expected: Option<&str>| {
             let container = ContainerSpec { api_read_only, ..ContainerSpec::default() };
-            let found = substitute(Path::new(source), &container, Path::new("/s"));
+            let found = Socket::named(&container).substitute(Path::new(source), Path::new("/s"));
             assert_eq!(found, expected.map(PathBuf::from), "{source}");
         };
         check("/var/run/docker.sock", false, Some("/s/api/docker.sock"));

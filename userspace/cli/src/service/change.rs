@@ -45,7 +45,7 @@ pub async fn change(
             Change::Spec(spec) => {
                 super::feature_gate::check(client, &spec, service.spec.as_ref()).await?;
                 if attempt == 1 {
-                    crate::preflight::warn_of_update(client, service.spec.as_ref(), &spec).await?;
+                    crate::preflight::check_write(client, service.spec.as_ref(), &spec).await?;
                 }
                 request.spec = Some(*spec);
             }

@@ -76,6 +76,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let mut labelled = spec.clone();
     labels::apply(&mut labelled, None)?;
     validate::service_spec(&labelled)?;
+    validate::service_restrictions(None, &labelled)?;
     warnings::warn(None, &spec);
     super::feature_gate::check(client, &spec, None).await?;
     crate::address::warn_of_unknown(client, labelled.ports()).await;
@@ -92,9 +93,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     let container = self::container(&mut spec);
     files::identify(client, [&mut container.secrets, &mut container.configs]).await?;
-    for warning in preflight::check(client, &[&spec]).await?.warnings(|_, _| None) {
-        eprintln!("{warning}");
-    }
+    preflight::check_write(client, None, &spec).await?;
     let service = create(client, spec, named).await?;
     say(&format!("{}\n", service.id));
     match wait.detach {

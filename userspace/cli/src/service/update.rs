@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn an_address_that_restricts_less_than_it_seems_to_is_warned_of() {
         let count = |port| edit(&["--publish-add", port]).edit.added.warnings().count();
-        assert_eq!([":81:80", "0.0.0.0:81:80", "target=80,host_ip="].map(count), [1; 3]);
+        assert_eq!(["0.0.0.0:81:80", "target=80,host_ip=0.0.0.0"].map(count), [1; 2]);
         assert_eq!(["81:80", "[::]:81:80", "::1:81:80", "host_ip=::,target=80"].map(count), [0; 4]);
     }
 

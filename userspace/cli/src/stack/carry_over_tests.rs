@@ -62,8 +62,6 @@ fn only_an_explicit_address_opens_a_port() {
     let old = read("['127.0.0.1:9000:80']").services.remove(0).spec;
     for (ports, opens, note) in [
         ("['9000:80']", false, None),
-        ("[':9000:80']", false, Some("empty address")),
-        ("[{published: 9000, target: 81, host_ip: ''}]", false, Some("empty address")),
         ("['0.0.0.0:9000:80']", true, Some("IPv6, too")),
         ("['[::]:9000:80']", true, None),
         ("['9000:80'], deploy: {labels: {shoal.publish.9000: 0.0.0.0}}", true, None),

@@ -101,6 +101,10 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     }
     let checked = plan.services.iter().filter(|step| args.dry_run || step.is_due());
     let report = preflight::check(client, &checked.map(|it| &it.spec).collect::<Vec<_>>()).await?;
+    for step in &plan.services {
+        let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
+        report.refuse_api_bypass(stored, &step.spec)?;
+    }
     for warning in report.warnings(|service, path| positions.position(service, path)) {
         eprintln!("{warning}");
     }

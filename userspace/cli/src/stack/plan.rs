@@ -34,7 +34,7 @@ pub struct Plan {
     pub names: BTreeMap<FileKind, BTreeMap<String, String>>,
     /// What stays otherwise than the files want it, and why.
     pub stays: Vec<String>,
-    /// How access to services widens, and which restrictions have no effect.
+    /// How access to services widens, and which filters another one overrides.
     pub warnings: Vec<String>,
 }
 
@@ -70,6 +70,12 @@ impl ServiceStep {
     }
 }
 
+/// The protection that a file asks for, and that the existing network does not have.
+fn lacking(existing: &NetworkSpec, wanted: &NetworkSpec) -> Option<&'static str> {
+    let encrypted = (wanted.is_encrypted() && !existing.is_encrypted()).then_some("encrypted");
+    encrypted.or_else(|| (wanted.internal && !existing.internal).then_some("internal"))
+}
+
 impl Plan {
     /// Compares a stack with what there is.
     ///
@@ -99,16 +105,20 @@ impl Plan {
                         ))
                     );
                 }
-                None => plan.networks.push(network.spec),
+                None => {
+                    validate::network_restrictions(&network.spec)
+                        .map_err(|why| network.at.error(format!("network {called}: {why}")))?;
+                    plan.networks.push(network.spec);
+                }
                 Some(_) if network.external => {}
                 Some(spec) if !is_of(name, &spec.labels) => bail!(network.at.error(format!(
                     "network {called} exists and does not belong to this stack: declare it \
                      `external`, or use another name"
                 ))),
-                Some(spec) if network.spec.is_encrypted() && !spec.is_encrypted() => {
+                Some(spec) if let Some(protection) = lacking(spec, &network.spec) => {
                     bail!(network.at.error(format!(
-                        "network {called} exists and is not encrypted, and networks are immutable: \
-                         remove the stack first, or give this network another name"
+                        "network {called} exists and is not {protection}, and networks are \
+                         immutable: remove the stack first, or give this network another name"
                     )))
                 }
                 Some(spec) if *spec != network.spec => plan.stays.push(format!(
@@ -173,6 +183,7 @@ impl Plan {
             labels::apply(&mut labelled, stored)
                 .map_err(validate::Invalid::from)
                 .and_then(|()| validate::service_spec(&labelled))
+                .and_then(|()| Ok(validate::service_restrictions(stored, &labelled)?))
                 .map_err(|why| service.at.error(format!("service {}: {why}", spec.name)))?;
             plan.warnings.extend(access::warnings(stored, &labelled));
             let (after, completes) = (service.after.into_keys().collect(), service.completes);

@@ -201,8 +201,8 @@ fn what_cannot_be_done_is_told_before_anything_is() {
 #[test]
 fn a_network_that_is_there_keeps_its_settings() {
     let present = deployed(FILE, Present::default());
-    let internal = format!("{FILE}networks:\n  default: {{internal: true}}\n");
-    let plan = planned(&internal, &present, false).unwrap();
+    let attachable = format!("{FILE}networks:\n  default: {{attachable: true}}\n");
+    let plan = planned(&attachable, &present, false).unwrap();
     assert!(plan.stays[0].starts_with("network s_default keeps its settings"), "{:?}", plan.stays);
     assert!(plan.networks.is_empty());
 }
@@ -240,4 +240,26 @@ fn a_wrong_option_label_stops_the_plan_with_file_and_line() {
     let file = "services:\n  web: {image: a, deploy: {labels: {shoal.api: readonly}}}";
     let error = planned(file, &Present::default(), false).unwrap_err();
     assert_eq!(error, "f.yml:2: service s_web: invalid label shoal.api: use read-only or full");
+}
+
+#[test]
+fn a_restriction_that_would_not_hold_stops_the_plan() {
+    let file = |service: &str, network: &str| {
+        format!(
+            "services: {{web: {{image: a, ports: ['80:80'], {service}}}}}\n\
+             networks: {{default: {{{network}}}}}"
+        )
+    };
+    let restricted = file("deploy: {labels: {shoal.allow-from: 10.0.0.0/8}}", "");
+    let mut present = deployed(&restricted, Present::default());
+    labels::apply(present.services[0].spec.as_mut().unwrap(), None).unwrap();
+    for (file, present, why) in [
+        (file("labels: {shoal.allow-from: 10.0.0.0/8}", ""), <_>::default(), "container label"),
+        (file("", "driver_opts: {secure: 1}"), <_>::default(), "does not encrypt"),
+        (file("", "internal: true"), present.clone(), "exists and is not internal"),
+        (file("", ""), present, "open to all clients"),
+    ] {
+        let error = planned(&file, &present, false).unwrap_err();
+        assert!(error.starts_with("f.yml:") && error.contains(why), "{error}");
+    }
 }

@@ -13,7 +13,8 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
 use shoal_agent::TunnelHandler;
-use shoal_engine_api::{Access, ForOthers, ForTls};
+use shoal_agent::executor::api_socket::Socket;
+use shoal_engine_api::{ForOthers, ForTls};
 use shoal_loops::{End, supervise};
 use shoal_shim::exec::{Exec, Streams};
 use tokio::task::JoinHandle;
@@ -105,7 +106,7 @@ impl EngineApi {
 
 /// The sockets of tasks that mount `/var/run/docker.sock`.
 pub struct ForTasks {
-    sockets: [TaskSocket; 2],
+    sockets: [TaskSocket; 3],
     engine: PathBuf,
 }
 
@@ -116,13 +117,13 @@ impl ForTasks {
     /// The system refuses.
     pub fn bind(config: &Config) -> anyhow::Result<Self> {
         let group = group(config.api_group.as_deref().unwrap_or("docker")).ok();
-        let bind = |access| TaskSocket::bind(&config.state_dir, access, group);
-        let sockets = [bind(Access::Full)?, bind(Access::ReadOnly)?];
+        let bind = |socket| TaskSocket::bind(&config.state_dir, socket, group);
+        let sockets = [bind(Socket::Full)?, bind(Socket::ReadOnly)?, bind(Socket::Implied)?];
         Ok(Self { sockets, engine: config.docker_socket.clone() })
     }
 
     /// Answers until aborted.
-    pub fn serve(self, services: &Routes) -> [JoinHandle<()>; 2] {
+    pub fn serve(self, services: &Routes) -> [JoinHandle<()>; 3] {
         self.sockets.map(|it| it.serve(services.clone(), self.engine.clone(), Arc::new(enter)))
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use super::*;
-use crate::{NetworkAttachmentConfig, PublishMode};
+use crate::{NetworkAttachmentConfig, PublishMode, labels};
 
 /// A spec from words: `80` publishes a port, `host` is the network, `NAME=VALUE` is a label.
-fn spec(words: &str) -> ServiceSpec {
+pub(crate) fn spec(words: &str) -> ServiceSpec {
     let mut spec = ServiceSpec { name: "web".into(), ..ServiceSpec::default() };
     for word in words.split_whitespace() {
         if let Some((name, value)) = word.split_once('=') {
@@ -52,24 +52,13 @@ fn other_lists_for_the_same_clients_widen_nothing() {
 }
 
 #[test]
-fn a_restriction_without_effect_is_warned_of_when_it_is_written() {
-    let mut misplaced = spec("80");
-    let container = misplaced.task.get_or_insert_default().container.get_or_insert_default();
-    container.labels = ["shoal.publish.80", "shoal.api"].map(|it| (it.into(), "x".into())).into();
+fn a_filter_that_another_overrides_is_warned_of_when_it_is_written() {
     for (spec, text) in [
-        (spec("allow-from=10.0.0.0/8"), "--allow-from can have no effect: no port"),
-        (spec("host deny-from=10.0.0.1"), "--publish mode=host"),
-        (spec("80 publish.80=::1 limit-rate=5/s"), "on the loopback"),
         (
             spec("80 allow-from=10.1.0.0/16,::/0 deny-from=10.0.0.0/8"),
             "10.1.0.0/16 allows no client",
         ),
         (spec("80 limit-rate=5/s limit-client-rate=6/s"), "never reached"),
-        (
-            spec("80 allow_from=10.0.0.0/8 api=full"),
-            "shoal.allow_from is not a known option (did you mean shoal.allow-from?)",
-        ),
-        (misplaced, "shoal.publish.80 has no effect as a container label"),
     ] {
         let said = warnings(None, &spec);
         assert!(said.len() == 1 && said[0].contains(text), "{text}: {said:?}");

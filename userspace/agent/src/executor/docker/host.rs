@@ -11,9 +11,10 @@ use tokio::sync::RwLock;
 
 use super::engine::{Engine, EngineError};
 use super::{devices, spec};
+use crate::executor::api_socket::Socket;
 use crate::executor::findings::{Findings, literal_mounts};
 use crate::executor::native::volumes::{VolumeError, is_local};
-use crate::executor::{ExecutorError, api_socket, stamp_file};
+use crate::executor::{ExecutorError, stamp_file};
 
 /// Label that engines put on volumes without a name of their user's, since release 23.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
@@ -158,8 +159,9 @@ impl Abilities {
             let listed = listed("log driver", &driver.name, self.log_drivers.as_deref());
             findings.add(Subject::Logging, "", listed);
         }
+        let socket = Socket::named(&container);
         for mount in literal_mounts(&container) {
-            let is_api = api_socket::substitute(mount.source.as_ref(), &container, state_dir);
+            let is_api = socket.substitute(mount.source.as_ref(), state_dir);
             let found = match mount.r#type() {
                 MountType::Bind if is_api.is_none() => exists(mount),
                 MountType::Volume if !is_local(&mount.driver) && !has_plugin(&mount.driver) => {
@@ -167,7 +169,7 @@ impl Abilities {
                 }
                 _ => Ok(()),
             };
-            let told = found.and_then(|()| spec::mount(mount, &container, state_dir, api));
+            let told = found.and_then(|()| spec::mount(mount, socket, state_dir, api));
             findings.add(Subject::Mount, &mount.target, told);
         }
         for device in &container.devices {

@@ -16,8 +16,9 @@ use shoal_api::{
 };
 
 use super::{Options, devices, starter};
+use crate::executor::api_socket::{self, Socket};
 use crate::executor::container::{etc, hostname, is_on_host, resource_variables};
-use crate::executor::{ExecutorError, MemoryFile, api_socket};
+use crate::executor::{ExecutorError, MemoryFile};
 
 /// First version of the API that mounts a directory of a volume; earlier ones would mount all of
 /// it.
@@ -74,11 +75,12 @@ pub(super) fn body(
         pull_options: _,
         healthcheck: _,
     } = &container;
+    let (mut implied, implied_socket) = api_socket::implied(task, &container);
     // An engine cannot create a mount point in a read-only directory.
-    let implied =
-        Vec::from_iter(api_socket::implied(&container).filter(|it| Path::new(&it.source).exists()));
-    let mounts =
-        mounts.iter().chain(&implied).map(|it| mount(it, &container, &options.state_dir, api));
+    implied.retain(|it| it.r#type() != Kind::Bind || Path::new(&it.source).exists());
+    let named = mounts.iter().map(|it| (it, Socket::named(&container)));
+    let mounts = named.chain(implied.iter().map(|it| (it, implied_socket)));
+    let mounts = mounts.map(|(it, socket)| mount(it, socket, &options.state_dir, api));
     let mut mounts = mounts.collect::<Result<Vec<_>, _>>()?;
     // The spec's come in place of ours.
     let is_taken = |mount: &Mount| mounts.iter().any(|told| told.target == mount.target);
@@ -212,9 +214,10 @@ fn resources(resources: Option<&ResourceRequirements>) -> HostConfig {
     }
 }
 
+/// * `socket` - what it gets if it means the Engine API.
 pub(super) fn mount(
     mount: &shoal_api::Mount,
-    container: &ContainerSpec,
+    socket: Socket,
     state_dir: &Path,
     api: (u32, u32),
 ) -> Result<Mount, ExecutorError> {
@@ -234,9 +237,7 @@ pub(super) fn mount(
                     mount.source
                 )));
             }
-            if let Some(socket) =
-                api_socket::substitute(mount.source.as_ref(), container, state_dir)
-            {
+            if let Some(socket) = socket.substitute(mount.source.as_ref(), state_dir) {
                 told.source = Some(socket.to_string_lossy().into_owned());
             }
             told.typ = Some(MountType::BIND);

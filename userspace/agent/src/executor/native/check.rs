@@ -6,6 +6,7 @@ use shoal_api::{MountType, Subject, TaskSpec};
 
 use super::volumes::Store;
 use super::{devices, log_config, mounts, spec};
+use crate::executor::api_socket::Socket;
 use crate::executor::findings::{Findings, literal_mounts};
 
 pub(in crate::executor) fn check(task: &TaskSpec, state_dir: &Path, findings: &mut Findings) {
@@ -19,7 +20,7 @@ pub(in crate::executor) fn check(task: &TaskSpec, state_dir: &Path, findings: &m
     }
     for mount in literal_mounts(&container) {
         let checked = match mount.r#type() {
-            MountType::Bind => mounts::bind(mount, &container, state_dir).map(drop),
+            MountType::Bind => mounts::bind(mount, Socket::named(&container), state_dir).map(drop),
             MountType::Volume => Store::new(state_dir).check(mount).map_err(Into::into),
             MountType::Tmpfs => Ok(()),
         };

@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use shoal_api::{BindPropagation, ContainerSpec, Mount, MountType};
+use shoal_api::{BindPropagation, ContainerSpec, Mount, MountType, Task};
 use shoal_shim::protocol::{self, Propagation, Source, VOLUMES};
 
 use super::log_config::CONTAINERS;
 use super::volumes::Mounted;
-use crate::executor::{ExecutorError, api_socket};
+use crate::executor::ExecutorError;
+use crate::executor::api_socket::{self, Socket};
 use crate::task_state::disk::make_private;
 
 /// Where a Docker Engine keeps its data.
@@ -21,12 +22,16 @@ const DATA_ROOT: &str = "/var/lib/docker";
 ///
 /// * `volumes` - by the index of their mount.
 pub(super) fn all(
+    task: &Task,
     container: &ContainerSpec,
     state_dir: &Path,
     volumes: &BTreeMap<usize, Mounted>,
 ) -> Result<Vec<protocol::Mount>, ExecutorError> {
     let mut mounts = Vec::new();
-    for (number, mount) in container.mounts.iter().enumerate() {
+    let (implied, implied_socket) = api_socket::implied(task, container);
+    let named = container.mounts.iter().map(|it| (it, Socket::named(container)));
+    let all = named.chain(implied.iter().map(|it| (it, implied_socket)));
+    for (number, (mount, socket)) in all.enumerate() {
         let target = PathBuf::from(&mount.target);
         if !target.is_absolute() || target == Path::new("/") {
             let text = format!("invalid mount target, must be an absolute path: {}", mount.target);
@@ -43,22 +48,21 @@ pub(super) fn all(
                 (Source::Tmpfs { size_bytes, mode: mount.tmpfs_bits() }, false)
             }
             (None, _) => {
-                mounts.extend(bind(mount, container, state_dir)?);
+                mounts.extend(bind(mount, socket, state_dir)?);
                 continue;
             }
         };
         mounts.push(protocol::Mount { target, read_only: mount.read_only || read_only, source });
     }
-    for socket in api_socket::implied(container) {
-        mounts.extend(bind(&socket, container, state_dir)?);
-    }
     Ok(mounts)
 }
 
 /// What a bind mount becomes: one mount, or one for each part of Docker's data root.
+///
+/// * `socket` - what it gets if it means the Engine API.
 pub(super) fn bind(
     mount: &Mount,
-    container: &ContainerSpec,
+    socket: Socket,
     state_dir: &Path,
 ) -> Result<Vec<protocol::Mount>, ExecutorError> {
     let invalid = |what: &str| {
@@ -74,7 +78,7 @@ pub(super) fn bind(
         read_only: mount.read_only,
         source: Source::Bind { path, recursive: !mount.non_recursive, propagation },
     };
-    if let Some(socket) = api_socket::substitute(source, container, state_dir) {
+    if let Some(socket) = socket.substitute(source, state_dir) {
         return Ok(vec![at(target.into(), socket, Propagation::Private)]);
     }
     let Ok(path) = source.canonicalize() else {

@@ -127,7 +127,7 @@ pub(super) fn config(
         cgroups: Vec::new(),
         shim_cgroup: None,
         log: log_config::config(task, container, image, options)?,
-        mounts: mounts::all(container, &options.state_dir, volumes)?,
+        mounts: mounts::all(task, container, &options.state_dir, volumes)?,
         image_volumes: image_volumes::inside(&container.mounts, declared.flat_map(BTreeMap::keys)),
         devices: Vec::new(),
         files: Vec::new(),
@@ -290,6 +290,7 @@ mod tests {
     use shoal_api::Mount;
 
     use super::*;
+    use crate::executor::api_socket::Socket;
 
     fn check_spec(change: impl FnOnce(&mut ContainerSpec), expected: &str) {
         let mut container = ContainerSpec {
@@ -348,7 +349,7 @@ mod tests {
             let missing = format!("No such image: {reference}");
             assert_eq!(directory(&reference, &state), Err(ExecutorError(missing)));
             let mount = Mount { source: path.display().to_string(), ..Mount::default() };
-            let error = mounts::bind(&mount, &ContainerSpec::default(), &state).unwrap_err().0;
+            let error = mounts::bind(&mount, Socket::Full, &state).unwrap_err().0;
             assert!(error.contains("is in the daemon's state directory"), "{error}");
         }
         std::fs::remove_file(link).unwrap();

@@ -8,7 +8,7 @@ use ipnetwork::IpNetwork;
 use shoal_api::{
     ContainerSpec, Device, EndpointSpec, FileReference, GenericResource, Mount,
     NetworkAttachmentConfig, PlacementPreference, PortConfig, ServiceSpec, TaskSpec, Ulimit,
-    deny_list, single_ports,
+    deny_list, single_ports, validate,
 };
 
 use super::{container, task};
@@ -18,6 +18,20 @@ use crate::service::mount::mount;
 use crate::service::{files, networks};
 
 type Pair = (String, String);
+
+const WHOLE_ENTRY: &str = "it must equal an entry of the list, and not be a part of one";
+
+/// One entry of an allow list: a CIDR, or those that `all` stands for.
+#[derive(Clone, Debug, PartialEq)]
+struct Allowed {
+    word: String,
+    networks: Vec<IpNetwork>,
+}
+
+fn allowed(word: &str) -> Result<Allowed, String> {
+    let networks = validate::allowed_networks(word).into_iter().map(parse::network);
+    Ok(Allowed { word: word.to_owned(), networks: networks.collect::<Result<_, _>>()? })
+}
 
 /// Any text.
 fn any(text: &str) -> Result<String, String> {
@@ -47,7 +61,13 @@ impl Removal for PlacementPreference {
 
 impl Removal for IpNetwork {
     fn described(&self) -> (String, &'static str) {
-        (self.to_string(), "it must equal an entry of the list, and not be a part of one")
+        (self.to_string(), WHOLE_ENTRY)
+    }
+}
+
+impl Removal for Allowed {
+    fn described(&self) -> (String, &'static str) {
+        (self.word.clone(), WHOLE_ENTRY)
     }
 }
 
@@ -152,10 +172,10 @@ lists! {
     ports: "publish" ['p'], "publish-add" => Ports, publish::parse, "PORT";
         "publish-rm" => Ports, publish::parse, "TARGET";
     /// Allow only this source CIDR, such as 10.0.0.0/8 or 2001:db8::/32, to reach published ports;
-    /// drop other traffic. Clients on a node are always allowed through that node. Repeatable
-    /// [default: allow all].
-    allow_from: "allow-from", "allow-from-add" => IpNetwork, parse::network, "NETWORK";
-        "allow-from-rm" => IpNetwork, parse::network, "NETWORK";
+    /// drop other traffic. A node's own processes are always allowed through that node. The word
+    /// all opens a restricted service to everyone. Repeatable [default: all].
+    allow_from: "allow-from", "allow-from-add" => Allowed, allowed, "NETWORK";
+        "allow-from-rm" => Allowed, allowed, "NETWORK";
     /// Drop traffic to published ports from this address or CIDR, even if --allow-from matches it.
     /// Repeatable.
     deny_from: "deny-from", "deny-from-add" => IpNetwork, deny_list::network, "NETWORK";
@@ -340,7 +360,9 @@ impl Added {
             keyed(list, &removed, added.into_iter(), String::clone);
         };
         let endpoint = endpoint.get_or_insert_default();
-        change(&mut endpoint.allow_from, [&self.allow_from, &removed.allow_from]);
+        let allowed = [&self.allow_from, &removed.allow_from]
+            .map(|list| Vec::from_iter(list.iter().flat_map(|it| it.networks.iter().copied())));
+        change(&mut endpoint.allow_from, allowed.each_ref());
         change(&mut endpoint.deny_from, [&self.deny_from, &removed.deny_from]);
     }
 
@@ -573,6 +595,8 @@ mod tests {
             Some(strings(&["192.0.2.7/32", "2001:db8::/32", "10.1.0.0/16"])),
         );
         check(&["--allow-from-rm 10.0.0.0/8"], allowed, None);
+        check(&["--allow-from-add all"], allowed, Some(strings(&["0.0.0.0/0", "::/0"])));
+        check(&["--allow-from-add all", "--allow-from-rm all"], allowed, Some(Vec::new()));
     }
 
     #[test]

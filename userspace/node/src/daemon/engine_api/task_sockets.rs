@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use nix::unistd::{Gid, chown};
-use shoal_agent::executor::api_socket;
+use shoal_agent::executor::api_socket::Socket;
 use shoal_engine_api::{Access, Enter, serve_tasks};
 use shoal_loops::supervise;
 use tokio::net::{UnixListener, UnixStream};
@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tracing::{info, warn};
 
-/// One of the two, open.
+/// One of them, open.
 pub struct TaskSocket {
     path: PathBuf,
     listener: UnixListener,
@@ -29,10 +29,14 @@ pub struct TaskSocket {
 impl TaskSocket {
     /// Opens it in the place of the last daemon's.
     ///
-    /// * `group` - may use the full API, besides root. Any user of a task may read.
-    pub fn bind(state_dir: &Path, access: Access, group: Option<Gid>) -> anyhow::Result<Self> {
-        let path = api_socket::path(&state_dir.canonicalize()?, access == Access::ReadOnly);
-        let mode = if access == Access::ReadOnly { 0o666 } else { 0o660 };
+    /// * `group` - may use it, besides root. Any user may use [`Socket::ReadOnly`].
+    pub fn bind(state_dir: &Path, socket: Socket, group: Option<Gid>) -> anyhow::Result<Self> {
+        let path = socket.path(&state_dir.canonicalize()?);
+        let (access, mode) = match socket {
+            Socket::Full => (Access::Full, 0o660),
+            Socket::ReadOnly => (Access::ReadOnly, 0o666),
+            Socket::Implied => (Access::ReadOnly, 0o660),
+        };
         let bound = listen(&path).and_then(|listener| {
             std::fs::set_permissions(&path, Permissions::from_mode(mode))?;
             chown(&path, None, group)?;
