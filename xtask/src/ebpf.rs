@@ -53,13 +53,16 @@ const DEBIAN_OBJCOPY: &str = "/usr/lib/llvm-22/bin/llvm-objcopy";
 /// Version 3 has 32-bit arithmetic, and Linux 6.1 takes it. A packet's fields lie at odd places:
 /// the compiler may read them whole, as the kernel allows on the machines we support. With debug
 /// information the verifier's complaints name source lines, and maps are described by BTF.
-/// Without the last flag, small copies and fills become calls of a loop over bytes.
-const FLAGS: [&str; 5] = [
+/// Without the fifth flag, small copies and fills become calls of a loop over bytes. Without the
+/// last, a program that reads its packet's bounds over 100 times keeps pointers into its context,
+/// which the verifier refuses.
+const FLAGS: [&str; 6] = [
     "-Cdebuginfo=2",
     "-Ctarget-cpu=v3",
     "-Ctarget-feature=+allows-misaligned-mem-access",
     "-Clink-arg=--btf",
     "-Clink-arg=--disable-expand-memcpy-in-order",
+    "-Clink-arg=--llvm-args=--cgp-max-address-users-to-scan=1000",
 ];
 
 /// Builds the objects where the source is another than they were built from.

@@ -361,7 +361,8 @@ reasons! {
     ExternalNoRoute = 131, "external_no_route", Rejected;
     /// A forwarder rejected it: it exceeds the MTU towards the external backend.
     ExternalTooBig = 132, "external_too_big", Rejected;
-    /// A forwarder rejected it: its destination port is that of the cluster's tunnel.
+    /// A forwarder rejected it: its destination port is no target port of the service, or is that
+    /// of the cluster's tunnel.
     ExternalForbidden = 133, "external_forbidden", Rejected;
     /// A forwarder dropped it: it is neither TCP nor UDP, or a reset, fragment or ICMP error of an
     /// unknown flow.
@@ -377,6 +378,9 @@ reasons! {
     TaskResetWithheld = 137, "task_reset_withheld", Dropped;
     /// The task's node dropped it: its connection has closed since a search found it there.
     SearchOutdated = 138, "search_outdated", Dropped;
+    /// TC at the uplink dropped it: the bounce of segments that the other node's NIC had coalesced
+    /// (LRO). Their flow retransmits them in VXLAN.
+    BypassCoalesced = 139, "bypass_coalesced", Dropped;
 }
 
 impl Reason {

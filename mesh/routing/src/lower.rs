@@ -57,7 +57,7 @@ pub struct TaskLink {
     /// a client's address may lie in one of their subnets.
     pub routes_by_source: bool,
     /// The task's UDP ports that are published, each with its published port, and its address if it
-    /// has one. Datagrams to outside networks leave from there.
+    /// has one. Datagrams to outside networks leave from there. For a forwarder, its target ports.
     pub published: Vec<(u16, u16, Option<IpAddr>)>,
 }
 

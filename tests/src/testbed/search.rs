@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use shoal_datapath::abi::{DEFERRED_MAX, FlowKey, PIN_WAYS, RING_SIZE};
 use shoal_datapath::hash;
 use shoal_datapath::lb::pins::{self, Note, PinTables, pin_key};
-use shoal_datapath::lb::search_budget::{BudgetTables, session_budget};
+use shoal_datapath::lb::search_budget::{BudgetTables, Purpose};
 use shoal_datapath::lb::unanswered;
 use shoal_datapath::node::Clock;
 use shoal_datapath::wire::ip::{Coverage, Family, Ip, V4, V6};
@@ -60,6 +60,8 @@ pub struct Cache {
     pub removed_note: Option<u32>,
     /// The microseconds that are owed for connections, clients and sessions, if any were written.
     pub debts: [Option<u64>; 3],
+    /// What other services owe for connections, as it counts in the budget of all.
+    pub others_debt: u64,
     /// Whether the budget has refused it (true), or it was searched for in vain (false).
     pub deferred: Option<bool>,
     /// A node that has not responded, and the milliseconds since its first query and its last.
@@ -107,7 +109,12 @@ impl Sought {
             pins::note(&memory, &key, note);
             pins::note(&memory, &key, cache.note.map_or(Note::NONE, |_| note));
         }
-        for (index, debt) in [0, 1, session_budget(self.service)].into_iter().zip(cache.debts) {
+        let purposes = [Purpose::Connection, Purpose::Client, Purpose::Session];
+        let own = purposes.map(|it| it.budget(self.service)).into_iter().zip(cache.debts);
+        let [connections, clients, _] = cache.debts.map(|debt| debt.map(|it| it / 2));
+        let others = Some(cache.others_debt).filter(|it| *it != 0);
+        let connections = connections.into_iter().chain(others).reduce(|a, b| a + b);
+        for (index, debt) in own.chain((0..).zip([connections, clients])) {
             debt.inspect(|debt| memory.set_budget(index, u64::from(NOW) * 1_000_000 + debt));
         }
         if let Some(is_refused) = cache.deferred {

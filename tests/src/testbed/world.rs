@@ -21,7 +21,8 @@ use shoal_datapath::abi::{
     SnatFlow, SnatKey, Uplink, ring_key,
 };
 use shoal_datapath::lb::deny_bitmap::{DENY_ROWS, DenyRow, mark_denied};
-use shoal_datapath::wire::ip::mapped;
+use shoal_datapath::nat::host_link;
+use shoal_datapath::wire::ip::{V4, V6, mapped};
 use shoal_datapath::wire::protocol::Protocol;
 
 /// The client.
@@ -73,6 +74,8 @@ pub const SECOND_UPLINK: u32 = 67;
 pub const VXLAN: u32 = 77;
 /// Index of the WireGuard device.
 pub const WIREGUARD: u32 = 78;
+/// Index of the host link's peer.
+pub const HOST_LINK: u32 = 79;
 /// The underlay's VXLAN port.
 pub const VXLAN_PORT: u16 = 4789;
 
@@ -129,7 +132,10 @@ pub const REMOTE_PEER_BACKEND: u32 = 35;
 pub const PREFIX: [u8; 12] = [0xfd, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 
 /// The IPv6 address of whoever has this IPv4 address.
-pub const fn beside(address: Ipv4Addr) -> Ipv6Addr {
+pub fn beside(address: Ipv4Addr) -> Ipv6Addr {
+    if let Some(own) = [HERE, SECOND_HERE].into_iter().find(|it| on_host_link(*it) == address) {
+        return host_link::source::<V6>(&beside(own).octets()).into();
+    }
     let [a, b, c, d] = address.octets();
     if a == 127 {
         return Ipv6Addr::LOCALHOST;
@@ -140,6 +146,12 @@ pub const fn beside(address: Ipv4Addr) -> Ipv6Addr {
         return Ipv6Addr::new(0xfd73, 0x686f, 0x616c, 0, 0, 0, high, low);
     }
     Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 1, high, low)
+}
+
+/// The address from which tasks ask this address of their host.
+pub fn on_host_link(own: Ipv4Addr) -> Ipv4Addr {
+    let [.., a, b, c, d] = host_link::source::<V4>(&bytes(own));
+    Ipv4Addr::new(a, b, c, d)
 }
 
 /// Ring of `LOCAL_VIP`.
@@ -323,7 +335,7 @@ impl World {
                 routes_digest: 0,
                 managed_at: NOW,
                 floating_priority: 1,
-                pad: 0,
+                host_link: HOST_LINK,
             },
             frontends: BTreeMap::from([
                 ((Protocol::Tcp, 8080), frontend(REMOTE_SERVICE, 80)),

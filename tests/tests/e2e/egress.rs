@@ -191,6 +191,44 @@ fn a_task_reaches_its_own_host() {
 }
 
 #[test]
+fn the_hosts_firewall_and_the_filters_judge_a_task_at_its_own_node() {
+    needs_root!();
+    let cluster = Cluster::up("of", 1);
+    let lab = &cluster.lab;
+    cluster.must(lab.set_sysctl("n1", "net/ipv4/conf/all/rp_filter", "1"));
+    cluster.create("admin", 1, "8080:80", &["--allow-from", "192.0.2.0/24"]);
+    let bind = || Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, 9_100))?);
+    let _exporter = cluster.must(lab.inside("n1", bind).flatten());
+    let task = shells(&cluster, "shell", &[]).remove(0);
+    let reaches = |ip, port| {
+        let server = SocketAddr::new(ip, port);
+        task.inside(|| Ok(TcpStream::connect_timeout(&server, Duration::from_secs(1))?)).is_ok()
+    };
+    let own = lab.addrs("n1");
+    for port in [8_080, 9_100] {
+        assert_eq!(own.map(|ip| reaches(ip, port)), [false; 2], "port {port}");
+    }
+    cluster.script(
+        "n1",
+        &[],
+        &format!("prints 'iifname shoal0' shoal doctor shell {}:9100", own[0]),
+    );
+
+    cluster.must(lab.accept("input", "iifname shoal0 tcp dport 9100"));
+    cluster.shoal(&["service", "update", "-q", "--allow-from-add", &own[0].to_string(), "admin"]);
+    assert_eq!(own.map(|ip| reaches(ip, 9_100)), [true; 2]);
+    assert_eq!(own.map(|ip| reaches(ip, 8_080)), [true, false]);
+
+    // A UDP server that is bound to no address responds from the one that was asked.
+    serve(&cluster, "n1");
+    for ip in own.into_iter().chain([Ipv4Addr::new(172, 17, 0, 1).into()]) {
+        let answer = cluster.must(task.inside(|| ask((ip, PORT).into(), 5_000)));
+        let network = if ip.is_ipv4() { "169.254.237." } else { "fd73:686f:616c::a9fe:ed" };
+        assert!(answer.starts_with(&format!("5000 from {network}")), "{answer}");
+    }
+}
+
+#[test]
 fn a_host_serves_on_a_second_network_as_soon_as_that_leads_out() {
     needs_root!();
     let cluster = Cluster::up("os", 2);

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 
 use ipnetwork::{IpNetwork, Ipv6Network};
-use shoal_api::external::Server;
+use shoal_api::external::{Server, target_ports};
 use shoal_api::{Attachment, EngineNetworks, Protocol, Task, single_ports};
 use shoal_routing::TaskLink;
 use shoal_routing::keys::parse_mac;
@@ -78,8 +78,11 @@ pub(crate) async fn forward(
     task: &Task,
     server: Server,
 ) -> Result<(), NetworkError> {
+    let targets = target_ports(&task.ports).into_iter().filter_map(|it| u16::try_from(it).ok());
+    let published = Vec::from_iter(targets.map(|port| (port, port, None)));
     for attachment in &task.attachments {
-        kernel.forward(task_link(task, attachment, 0)?, server).await?;
+        let link = TaskLink { published: published.clone(), ..task_link(task, attachment, 0)? };
+        kernel.forward(link, server).await?;
     }
     Ok(())
 }

@@ -38,6 +38,7 @@ impl Dataplane {
         };
         let mut tables = self.endpoints.tables.lock();
         let is_new = tables.forwarders.put(TaskKey::new(link.vni, &endpoint.address), forwarder)?;
+        tables.put_published(link.mac, &link.published)?;
         tables.count_connections(&endpoint, is_new)?;
         tables.put_endpoint(link.mac, endpoint.with_backend(link.backend))
     }

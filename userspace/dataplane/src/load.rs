@@ -42,6 +42,7 @@ use crate::endpoints::Endpoints;
 use crate::error::{Error, LoadError};
 use crate::floating::{self, FloatingIps};
 use crate::host::host_checks::HostChecks;
+use crate::host::host_link::HostLink;
 use crate::host::interfaces::{HostNetwork, choose, vxlan_device, vxlan_failed};
 use crate::host::loopback;
 use crate::host::neighbours::Neighbours;
@@ -56,6 +57,8 @@ use crate::wireguard::{self, Devices};
 /// Names of the pinned links, without the interface's index.
 const VXLAN_LINK: &str = "vxlan-tc";
 const HOST_LINK: &str = "host-tc";
+const FROM_TASKS_LINK: &str = "from-tasks-tc";
+const TO_TASKS_LINK: &str = "to-tasks-tc";
 
 /// One node's data plane: programs, maps and tasks' interfaces.
 ///
@@ -266,6 +269,10 @@ impl Dataplane {
         let host = loopback::find(&self.net).await?;
         anew += attach(programs::HOST_TC, HOST_LINK, &host)?;
         loopback::open(&self.pins);
+        let HostLink { link, peer } = HostLink::provide(&self.net, &self.options).await?;
+        anew += attach(programs::HOST_TC, FROM_TASKS_LINK, &link)?;
+        anew += attach(programs::HOST_TC, TO_TASKS_LINK, &peer)?;
+        self.tables.settings.change(|config| config.host_link = peer.index)?;
         anew += self.uplinks.attach(&self.net).await?;
         self.tc = self.links.lock().tc();
         if self.changing_over {
@@ -377,7 +384,7 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         managed_at: held.managed_at,
         // New maps cede no IP before the announcer has set it.
         floating_priority: if held.node == 0 { u32::MAX } else { held.floating_priority },
-        pad: 0,
+        host_link: held.host_link,
         device_ports: held.device_ports,
         flags: by_xdp | decap_gso | held.flags & OF_UPLINKS,
         encryption: held.encryption,

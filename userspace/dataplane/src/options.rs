@@ -78,6 +78,12 @@ impl Options {
         format!("{prefix}-vx")
     }
 
+    /// Names of the host link and of its peer.
+    pub(crate) fn host_link_names(&self) -> [String; 2] {
+        let prefix: String = self.prefix.chars().take(9).collect();
+        [format!("{prefix}0"), format!("{prefix}0-peer")]
+    }
+
     /// Name of the WireGuard device of a key generation.
     pub(crate) fn wireguard_name(&self, generation: u32) -> String {
         let prefix: String = self.prefix.chars().take(11).collect();
@@ -88,9 +94,10 @@ impl Options {
         interface.is_l3 && SLOTS.iter().any(|slot| interface.name == self.wireguard_name(*slot))
     }
 
-    /// Whether an interface is the VXLAN device, a WireGuard device or a task's.
+    /// Whether an interface is the VXLAN device, the host link, a WireGuard device or a task's.
     pub(crate) fn is_own(&self, interface: &Interface) -> bool {
         interface.name == self.vxlan_name()
+            || self.host_link_names().contains(&interface.name)
             || self.is_wireguard(interface)
             || self.is_alias(&interface.alias)
     }

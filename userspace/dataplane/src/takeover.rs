@@ -22,6 +22,7 @@ use crate::attach::xdp_root::NATIVE;
 use crate::bpf::pins::Pins;
 use crate::bpf_maps::rings::Rings;
 use crate::error::{Error, LoadError};
+use crate::host::host_link::HostLink;
 use crate::host::loopback;
 use crate::host::net::Net;
 use crate::host::reserved_ports;
@@ -84,6 +85,7 @@ pub(crate) async fn undo(pins: &Pins, options: &Options) {
         let net = Net::open().map_err(Error::io("open a netlink socket"))?;
         release_all(&net, pins, options).await?;
         pins.remove_all()?;
+        HostLink::remove(&net, options).await?;
         match net.by_name(&options.vxlan_name()).await? {
             Some(device) if device.vxlan.is_some() => Ok(net.remove(device.index).await?),
             _ => Ok(()),

@@ -9,6 +9,7 @@ use crate::attach::xdp_boot;
 use crate::bpf::pins::Pins;
 use crate::error::Error;
 use crate::floating;
+use crate::host::host_link::HostLink;
 use crate::host::neighbours::{manage, managed};
 use crate::host::net::Net;
 use crate::host::saved_listeners;
@@ -43,6 +44,7 @@ pub async fn unload(options: &Options) -> Result<(), Error> {
         release_all(&net, pins, options).await?;
         pins.remove_all()?;
     }
+    HostLink::remove(&net, options).await?;
     for interface in net.interfaces().await? {
         let ours = options.is_alias(&interface.alias)
             || options.is_wireguard(&interface)

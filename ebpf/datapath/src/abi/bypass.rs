@@ -7,9 +7,13 @@ use super::sizes::NODES_MAX;
 /// In a tagged packet's source port, above the tag. A bounced packet lacks it.
 pub const TAG_FORWARD: u16 = 0x8000;
 /// Tags that no flow gets, so the receiver bounces them. Lower ones would be privileged ports.
-pub const PROBE_TAGS: Range<u16> = 1_024..2_048;
-/// The tags of flows.
-pub const FLOW_TAGS: Range<u16> = PROBE_TAGS.end..TAG_FORWARD;
+pub const PROBE_TAGS: Range<u16> = 1_024..1_088;
+/// The tags of the flows to each node. They are few, because a cloud's connection tracker keeps an
+/// entry for each for days.
+pub const FLOW_TAGS: Range<u16> = 2_048..3_072;
+/// Added to a probe's tag in its bounce. It is the version of the tags: nodes that compute them
+/// differently do not recognise each other's bounces, and so send each other no tagged packets.
+pub const PROBE_BOUNCE: u16 = 2_048;
 /// In the first byte of a VXLAN packet's inner source MAC: the sender holds the tag of these
 /// headers, and is about to use it.
 pub const TAG_OFFER: u8 = 0x80;
@@ -46,16 +50,18 @@ pub enum PathField {
     Stalled,
     /// Counts those that stalled or were bounced when they had only just begun.
     Failed,
+    /// The second until which the node's probes are ignored, because LRO coalesces its segments.
+    Coalesced,
 }
 
 impl PathField {
     /// Entries of `BYPASS_PATHS`.
-    pub const ENTRIES: u32 = (Self::Failed as u32 + 1) * NODES_MAX;
+    pub const ENTRIES: u32 = (Self::Coalesced as u32 + 1) * NODES_MAX;
 
     /// Its index for a node.
     #[inline(always)]
     #[must_use]
     pub const fn of(self, node: u16) -> u32 {
-        node as u32 * (Self::Failed as u32 + 1) + self as u32
+        node as u32 * (Self::Coalesced as u32 + 1) + self as u32
     }
 }

@@ -47,7 +47,7 @@ pub struct Binding {
     pub routed: u32,
     /// The second of the last packet.
     pub seen: u32,
-    /// The sequence number of the server's SYN-ACK.
+    /// The sequence number of the server's SYN-ACK, or the number of unanswered datagrams.
     pub sequence: u32,
     /// [`Self::NEW`], [`Self::ANSWERED`] or [`Self::CONFIRMED`].
     pub phase: u16,

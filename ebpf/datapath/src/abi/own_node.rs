@@ -51,8 +51,8 @@ pub struct Config {
     pub managed_at: u32,
     /// This node's priority in [heartbeats](crate::respond::heartbeat).
     pub floating_priority: u32,
-    /// Zero.
-    pub pad: u32,
+    /// Interface index of the peer of the [host link](crate::nat::host_link).
+    pub host_link: u32,
 }
 
 impl Config {

@@ -8,8 +8,10 @@ pub const PIN_WAYS: u32 = 4;
 pub const DEFERRED_MAX: u32 = 1 << 17;
 /// Entries of the one inner map of `PINS`, which the daemon creates with its first ring.
 pub const PINS_ENTRIES: u32 = PINS_MAX + DEFERRED_MAX;
+/// Budgets for each purpose of a search. Services whose numbers differ by as much share one.
+pub const SERVICE_BUDGETS: u32 = 256;
 /// Entries of `SEARCH_BUDGETS`.
-pub const BUDGETS_MAX: u32 = 256;
+pub const BUDGETS_MAX: u32 = 3 + 3 * SERVICE_BUDGETS;
 
 /// Entries of `UNANSWERED`.
 pub const UNANSWERED_MAX: u32 = 4_096;

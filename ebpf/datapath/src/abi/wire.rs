@@ -17,6 +17,11 @@ pub const NAME_SERVER_BEHIND_ENGINE: [u8; 4] = [127, 128, 0, 11];
 /// 53 of all its addresses for itself. No protocol is assigned to it.
 pub const NAME_SERVER_PORT: u16 = 10;
 
+/// The /24 from which tasks' flows reach their host, on the [host link](crate::nat::host_link).
+pub const HOST_LINK_NETWORK: [u8; 4] = [169, 254, 237, 0];
+/// The MAC of that interface.
+pub const HOST_LINK_MAC: Mac = [0x02, 0, 0, 0, 0, 4];
+
 /// First VNI of an overlay network.
 pub const VNI_OVERLAY_MIN: u32 = 4_096;
 /// Last VNI of an overlay network.

@@ -4,10 +4,11 @@
 //! every receiver has forgotten it.
 
 use crate::{
-    abi::{PathField, TAG_LIFETIME_MS, TAG_QUARANTINE_MS},
+    abi::{PathField, TAG_FORWARD, TAG_LIFETIME_MS, TAG_QUARANTINE_MS},
     bypass::BypassTables,
     bypass::context::Context,
     bypass::entry::Entry,
+    bypass::receiver,
     bypass::segment::{Numbers, Segment, WINDOW},
 };
 
@@ -74,6 +75,13 @@ const fn low(word: u64) -> u32 {
     (word & 0xffff_ffff) as u32
 }
 
+/// The index in `TAGS`. No two tags of one node share it.
+#[inline(always)]
+#[must_use]
+pub const fn index(node: u16, tag: u16) -> u32 {
+    receiver::index(node, tag) & !(TAG_FORWARD as u32)
+}
+
 /// Chooses the form of a segment with this context and its tag.
 #[inline(always)]
 pub fn choose<T: BypassTables>(
@@ -81,7 +89,7 @@ pub fn choose<T: BypassTables>(
     segment: &Segment,
     tables: &T,
 ) -> Form {
-    let Some(entry) = Entry::at(tag.into(), tables) else { return Form::Tunnel };
+    let Some(entry) = Entry::at(index(context.node(), tag), tables) else { return Form::Tunnel };
     let (now, idle) = (low(entry.now), entry.idle());
     let Numbers { sequence, acknowledged } = segment.numbers;
     let end = Numbers { sequence: sequence.wrapping_add(segment.length), acknowledged };
@@ -133,7 +141,7 @@ pub fn bounced<T: BypassTables>(
     numbers: Numbers,
     tables: &T,
 ) -> Option<Context> {
-    let entry = Entry::at(tag.into(), tables)?;
+    let entry = Entry::at(index(node, tag), tables)?;
     let (context, next) = (entry.context(), entry.numbers());
     let is_its = context.node() == node
         && entry.idle() < TAG_QUARANTINE_MS
@@ -151,7 +159,7 @@ pub fn bounced<T: BypassTables>(
 /// After an ICMP error about a tag in use, all flows to its node take VXLAN until the next probe.
 #[inline(always)]
 pub(crate) fn undeliverable<T: BypassTables>((node, tag): (u16, u16), tables: &T) {
-    if let Some(entry) = Entry::at(tag.into(), tables)
+    if let Some(entry) = Entry::at(index(node, tag), tables)
         && entry.idle() < TAG_LIFETIME_MS
         && entry.context().node() == node
     {

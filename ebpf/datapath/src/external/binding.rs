@@ -1,7 +1,7 @@
 //! The life of a [`Binding`].
 //!
 //! Clients are not trusted as tasks are, so only a completed handshake holds a port: a SYN flood
-//! takes ports from its own like.
+//! takes ports from its own like. A datagram holds its port for as long as a response may be due.
 
 use crate::{
     Side, Skb,
@@ -9,8 +9,8 @@ use crate::{
     conntrack::{flow::is_udp, state::ending},
     external::ExternalTables,
     nat::snat_port::{
-        CONNECTION_IDLE, ENDED_IDLE, FREE, OTHER_IDLE, SHORTAGE_IDLE, SHORTAGE_UNANSWERED_IDLE,
-        TAKEN, rank_idle,
+        CONNECTION_IDLE, ENDED_IDLE, FREE, NAMES, OTHER_IDLE, RESPONSE_DUE,
+        SHORTAGE_UNANSWERED_IDLE, TAKEN, rank_idle,
     },
     wire::bytes::take,
     wire::ip::{Coverage, Family, Ip, V6, tcp_flags},
@@ -42,8 +42,8 @@ impl Binding {
     #[inline(always)]
     pub(crate) fn rank(&self, now: u32) -> u32 {
         let timeouts = match (is_udp(&self.flow), self.phase == Self::CONFIRMED) {
-            (true, true) => (OTHER_IDLE, SHORTAGE_IDLE),
-            (true, false) => (OTHER_IDLE, SHORTAGE_UNANSWERED_IDLE),
+            (true, _) if self.is_finished_lookup() => (OTHER_IDLE, SHORTAGE_UNANSWERED_IDLE),
+            (true, _) => (OTHER_IDLE, RESPONSE_DUE),
             (false, _) if self.has_ended() => {
                 let later = now.wrapping_add(ENDED_HEAD_START);
                 return rank_idle([self.seen, later], (ENDED_IDLE + ENDED_HEAD_START, 0));
@@ -56,6 +56,28 @@ impl Binding {
         rank_idle([self.seen, now], timeouts)
     }
 
+    /// Whether it is of DNS queries that have all been answered. Only there is it known that one
+    /// request has one response.
+    #[inline(always)]
+    const fn is_finished_lookup(&self) -> bool {
+        self.flow.task_port == NAMES.to_be() && self.phase == Self::ANSWERED && self.sequence == 0
+    }
+
+    /// Counts the datagrams that have no response yet, until the flow has become a session.
+    #[inline(always)]
+    fn on_datagram(&mut self, side: Side) {
+        match side {
+            Side::Client if self.phase == Self::NEW => {
+                self.sequence = self.sequence.wrapping_add(1)
+            }
+            Side::Client => self.phase = Self::CONFIRMED,
+            Side::Task => {
+                self.phase = self.phase.max(Self::ANSWERED);
+                self.sequence = self.sequence.saturating_sub(1);
+            }
+        }
+    }
+
     #[inline(always)]
     const fn has_ended(&self) -> bool {
         self.client_end.wrapping_add(self.server_end) >= FINISHED + FINISHED
@@ -65,7 +87,7 @@ impl Binding {
     fn on_request(&mut self, flags: u8, acknowledged: u32) {
         let (is_ack, received) = (flags & (SYN | ACK | RST) == ACK, acknowledged.wrapping_sub(1));
         let is_handshake = is_ack && received.wrapping_sub(self.sequence) < ACK_WINDOW;
-        if self.phase == Self::ANSWERED && (is_handshake || is_udp(&self.flow)) {
+        if self.phase == Self::ANSWERED && is_handshake {
             self.phase = Self::CONFIRMED;
         } else if self.phase == Self::NEW && is_ack {
             self.sequence = received;
@@ -80,8 +102,7 @@ impl Binding {
     fn on_response(&mut self, flags: u8, sequence: u32) {
         // A SYN may be forged, so only a SYN-ACK restarts a flow that the server has not ended.
         let is_new = self.phase == Self::NEW;
-        if flags & SYN != 0 && (is_new || sequence != self.sequence) || is_new && is_udp(&self.flow)
-        {
+        if flags & SYN != 0 && (is_new || sequence != self.sequence) {
             (self.client_end, self.server_end) = (OPEN, OPEN);
             (self.sequence, self.phase) = (sequence, Self::ANSWERED);
         } else if is_new && flags & (ACK | RST) == ACK {
@@ -114,7 +135,9 @@ pub(crate) fn track<F: Family, P: Skb, T: ExternalTables>(
     let is_steady = binding.seen == now
         && binding.phase == Binding::CONFIRMED
         && (binding.client_end | binding.server_end) & CLOSED == 0;
-    if is_steady && flags & (SYN | FIN | RST) == 0 || ip.coverage == Coverage::Quoted {
+    // A datagram counts once, however many fragments it has.
+    let is_whole = matches!(ip.coverage, Coverage::Whole | Coverage::First);
+    if is_steady && flags & (SYN | FIN | RST) == 0 || !is_whole {
         return;
     }
     let at = if side == Side::Client { tcp::ACKNOWLEDGED } else { tcp::SEQUENCE };
@@ -126,6 +149,7 @@ pub(crate) fn track<F: Family, P: Skb, T: ExternalTables>(
         |binding| {
             binding.seen = now;
             match side {
+                _ if is_udp(&binding.flow) => binding.on_datagram(side),
                 Side::Client => binding.on_request(flags, number),
                 Side::Task => binding.on_response(flags, number),
             }

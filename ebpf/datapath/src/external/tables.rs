@@ -29,8 +29,8 @@ pub trait ExternalTables: NatTables {
 
     /// [`find_binding_port`](super::find_binding_port) in these tables: the kernel has it as a
     /// function of its own.
-    fn find_binding_port(&self, key: &SnatKey, hash: u32, is_full: bool) -> u16;
+    fn find_binding_port(&self, key: &SnatKey, hashes: u64, is_full: bool) -> u16;
 
     /// The same for [`better_binding_port`](super::better_binding_port).
-    fn better_binding_port(&self, key: &SnatKey, is_full: bool, best: u64) -> u64;
+    fn better_binding_port(&self, key: &SnatKey, client: u32, is_full: bool, best: u64) -> u64;
 }

@@ -1,4 +1,4 @@
-//! TC at the host's loopback: the host's own clients reach published ports, and tasks their host.
+//! TC at the host's loopback: the host's own clients and its tasks reach published ports.
 //!
 //! What a host sends to itself comes by here before its stack sees it. For a published port it goes
 //! the way of every client's request. A task's answer comes by here last, marked by its source MAC,
@@ -8,8 +8,8 @@
 //! node's own address on the way. That its flow's frontend is the loopback's says on the way back
 //! whose it was.
 //!
-//! A task that asks its host comes here, too, with a port that was allocated for it, and is a
-//! client like the others.
+//! The hook is also on both ends of the [host link](crate::nat::host_link). What tasks send to
+//! their node, by either way, is left to [a stage](crate::stages::host).
 
 use crate::{
     Reason, Skb, Tables, Verdict,
@@ -23,7 +23,7 @@ use crate::{
     nat::snat_port::may_be_snat,
     tunnel::{exit::leave_host, path_test},
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, Side, V4, V6, tcp_flags},
-    wire::packet::{ANSWER, Packet, ethertype, macs_in_words},
+    wire::packet::{ANSWER, FROM_TASK, Packet, ethertype, macs_in_words},
     wire::protocol::{begins, frontend_index},
 };
 
@@ -48,27 +48,33 @@ fn decide<F: Family, P: Skb, T: Tables>(
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
-    if path_test::may_be::<F, _>(packet) {
+    if path_test::may_be::<F, _>(packet) || is_from_task(packet) {
         return leave_to(Stage::Host);
     }
     if !is_marked_answer(packet) && !may_be_ours::<F, _, _>(packet, tables) {
         return PASSED;
     }
     let Ok(ip) = F::parse(packet) else { return leave_to(Stage::Host) };
-    on_loopback(packet, ip, tables, add)
+    on_loopback(packet, (ip, Origin::Host), tables, add)
 }
 
 /// Whether another hook has sent the packet here as a task's answer.
 #[inline(always)]
-pub(crate) fn is_marked_answer<P: Packet>(packet: &P) -> bool {
+fn is_marked_answer<P: Packet>(packet: &P) -> bool {
     macs_in_words(packet).is_some_and(|[_, source]| source == ANSWER)
+}
+
+/// Whether a task of this node has sent the packet.
+#[inline(always)]
+fn is_from_task<P: Packet>(packet: &P) -> bool {
+    macs_in_words(packet).is_some_and(|[_, source]| source == FROM_TASK)
 }
 
 /// Decides on a packet whose ports are known.
 #[inline(always)]
 pub(crate) fn on_loopback<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
-    mut ip: Ip<F>,
+    (mut ip, origin): (Ip<F>, Origin),
     tables: &T,
     add: Counter,
 ) -> (Verdict, Reason) {
@@ -92,7 +98,7 @@ pub(crate) fn on_loopback<F: Family, P: Skb, T: Tables>(
             || rewrite(packet, &ip, Side::Client, F::LOCALHOST, ip.ports());
         return (if is_home { Verdict::PASS } else { Verdict::DROP }, Reason::HostAnswered);
     }
-    let choice = match choose(&ip, Origin::Host, packet, || false, tables) {
+    let choice = match choose(&ip, origin, packet, || false, tables) {
         Ok(choice) => choice,
         // A task has asked a floating IP that the stack lacks, and would not refuse.
         Err(Miss::NoBackend | Miss::Unreachable) if !tables.is_own(&F::wide(ip.destination)) => {

@@ -5,7 +5,7 @@
 //! What answers no client goes to external networks, if the task has a way there.
 //!
 //! Invariant: nothing from a task reaches the host's stack as it is, so there is no verdict `Pass`
-//! here. What is for the host comes there by the loopback, translated. ARP never does: the task's
+//! here. What is for the host comes there by the host link, translated. ARP never does: the task's
 //! gateway is a permanent neighbour and no prefix is on its link, so nothing of ours asks, while
 //! each question would cost the host an entry of its neighbour table, of which there is one for all
 //! namespaces.

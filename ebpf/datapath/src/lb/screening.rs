@@ -84,6 +84,17 @@ pub enum Origin {
     NetworkAtXdp,
     /// On this host, whose clients may ask every service, except at a floating IP.
     Host,
+    /// In a task of this node. It counts as a client with the node's address, as at other nodes.
+    Task,
+}
+
+impl Origin {
+    /// Whether the client is on this node.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_local(self) -> bool {
+        matches!(self, Self::Host | Self::Task)
+    }
 }
 
 /// Why there is no choice.
@@ -130,15 +141,18 @@ pub fn screen<T: ScreeningTables + ?Sized, R>(
         return Err(Miss::Foreign);
     }
     let is_bound = port.flags & !flags & HAS_BOUND != 0;
-    if (is_bound || arrival.origin == Origin::Host)
+    if (is_bound || arrival.origin.is_local())
         && let Some(link) = tables.address_link(&arrival.destination)
     {
-        if arrival.origin == Origin::Host && link.node_address != [0; 16] {
+        if arrival.origin.is_local() && link.node_address != [0; 16] {
             // As if another node held the floating IP, so that a failover changes nothing.
             (arrival.source, arrival.origin) = (link.node_address, Origin::Network);
         } else if arrival.interface != 0 && link.bars(arrival.interface) {
             return Err(Miss::Foreign);
         }
+    }
+    if arrival.origin == Origin::Task {
+        (arrival.source, arrival.origin) = (arrival.destination, Origin::Network);
     }
     let client = || Client { service, family: arrival.family, address: arrival.source };
     let has = |flag: u32| flags & flag != 0 && arrival.origin != Origin::Host;

@@ -2,20 +2,25 @@
 //!
 //! Only a search that finds nothing costs budget, so the limit bounds what stray packets and new
 //! flows cause, and not how many connections can move. A budget is one timestamp, as in
-//! [`rate_limit`](super::rate_limit).
+//! [`rate_limit`](super::rate_limit). A query costs by its length, because it carries the packet.
+//!
+//! Each service has its own budgets. For connections and clients, all services together have twice
+//! as much as one.
 //!
 //! Half of the budget for segments is reserved for connections that were *deferred*: whose last
 //! segment was refused by this limit. A client retransmits, and a flood of stray ACKs does not.
 
 use crate::{
-    abi::{BUDGETS_MAX, DEFERRED_MAX},
+    abi::{DEFERRED_MAX, SERVICE_BUDGETS},
     node::Clock,
 };
 
 /// Index of the one entry that is no budget: the second until which a [note](super::pins) holds.
 pub(crate) const NOTES_UNTIL: u32 = 2;
 
-/// Microseconds of budget for one query: 50,000 a second.
+/// A query counts once more for each so many bytes of its packet.
+const QUERY_BYTES: u32 = 256;
+/// Microseconds of budget for one short query: 50,000 a second.
 const QUERY: u64 = 20;
 const BURST: u64 = 2_000_000;
 /// The same for datagrams: 2,000 a second, because most that are searched for begin a flow.
@@ -41,7 +46,7 @@ pub trait BudgetTables: Clock {
     fn set_deferred(&self, index: u32, entry: u64);
 }
 
-/// What a search is for. Each has its own budget.
+/// What a search is for. The number of each of the first two is the index of all services' budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// The connection of a TCP segment.
@@ -52,11 +57,13 @@ pub enum Purpose {
     Session,
 }
 
-/// The index of a service's budget for [`Purpose::Session`].
-#[inline(always)]
-#[must_use]
-pub const fn session_budget(service: u16) -> u32 {
-    NOTES_UNTIL + 1 + service as u32 % (BUDGETS_MAX - NOTES_UNTIL - 1)
+impl Purpose {
+    /// The index of a service's budget.
+    #[inline(always)]
+    #[must_use]
+    pub const fn budget(self, service: u16) -> u32 {
+        NOTES_UNTIL + 1 + self as u32 * SERVICE_BUDGETS + service as u32 % SERVICE_BUDGETS
+    }
 }
 
 /// One search's use of its budget.
@@ -64,7 +71,7 @@ pub const fn session_budget(service: u16) -> u32 {
 pub(crate) struct Account {
     pub purpose: Purpose,
     pub service: u16,
-    /// See [`Links::cost`](crate::abi::Links::cost).
+    /// See [`cost`].
     pub cost: u16,
     /// The flow's [`pin_key`](super::pins::pin_key).
     pub key: u64,
@@ -82,6 +89,7 @@ impl Account {
         if self.purpose == Purpose::Session {
             return is_pinned || owed < DATAGRAM_BURST / 2;
         }
+        let owed = owed.max(debt(tables, self.purpose as u32));
         let entry = tables.deferred(self.deferred_index());
         let has_reserve = self.purpose == Purpose::Client || entry == self.deferred_entry();
         if !is_pinned && owed >= if has_reserve { BURST } else { BURST / 2 } {
@@ -91,7 +99,7 @@ impl Account {
             }
             return false;
         }
-        set_debt(tables, self.index(), owed + u64::from(self.cost) * QUERY);
+        change_debt(tables, (self.purpose, self.service), u64::from(self.cost) * QUERY, false);
         true
     }
 
@@ -104,8 +112,7 @@ impl Account {
             _ if is_short => return,
             _ => QUERY,
         };
-        let owed = debt(tables, self.index());
-        set_debt(tables, self.index(), owed.saturating_sub(u64::from(self.cost) * refund));
+        change_debt(tables, (self.purpose, self.service), u64::from(self.cost) * refund, true);
     }
 
     /// It has not.
@@ -118,19 +125,14 @@ impl Account {
             Purpose::Connection | Purpose::Client => {}
             Purpose::Session => {
                 let queries = if is_short { 1 } else { u64::from(self.cost) };
-                let owed = debt(tables, self.index()) + queries * DATAGRAM_QUERY;
-                set_debt(tables, self.index(), owed);
+                change_debt(tables, (self.purpose, self.service), queries * DATAGRAM_QUERY, false);
             }
         }
     }
 
     #[inline(always)]
     const fn index(&self) -> u32 {
-        match self.purpose {
-            Purpose::Connection => 0,
-            Purpose::Client => 1,
-            Purpose::Session => session_budget(self.service),
-        }
+        self.purpose.budget(self.service)
     }
 
     #[inline(always)]
@@ -145,10 +147,41 @@ impl Account {
     }
 }
 
+/// What a search counts as, in short queries.
+///
+/// * `queries` - see [`Links::cost`](crate::abi::Links::cost).
+/// * `length` - bytes of its packet.
+#[inline(always)]
+pub(crate) fn cost(queries: u16, length: u32) -> u16 {
+    u16::try_from(u32::from(queries).wrapping_mul(1 + length / QUERY_BYTES)).unwrap_or(u16::MAX)
+}
+
+/// Charges or refunds a service's budget, and half as much to that of all services.
+#[inline(never)] // four times on the caller's stack, it would be too much for that
+fn change_debt<T: BudgetTables>(
+    tables: &T,
+    (purpose, service): (Purpose, u16),
+    amount: u64,
+    is_refund: bool,
+) {
+    let change = |index, amount| {
+        let owed = debt(tables, index);
+        set_debt(
+            tables,
+            index,
+            if is_refund { owed.saturating_sub(amount) } else { owed + amount },
+        );
+    };
+    change(purpose.budget(service), amount);
+    if purpose != Purpose::Session {
+        change(purpose as u32, amount / 2);
+    }
+}
+
 /// Whether a datagram of this service may be searched for at all.
 #[inline(always)]
 pub(crate) fn allows_datagram<T: BudgetTables>(tables: &T, service: u16) -> bool {
-    debt(tables, session_budget(service)) < DATAGRAM_BURST
+    debt(tables, Purpose::Session.budget(service)) < DATAGRAM_BURST
 }
 
 /// In microseconds.

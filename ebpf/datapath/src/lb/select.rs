@@ -14,6 +14,7 @@ use crate::{
     lb::pins::{Steered, pin_key},
     lb::screening::{Arrival, Miss, Origin, SCREENED},
     lb::{LbTables, host_network},
+    node::NodeTables,
     wire::ip::{Coverage, Family, Ip, tcp_flags},
     wire::layout::udp,
     wire::packet::Packet,
@@ -114,7 +115,7 @@ pub fn choose<'t, F: Family, T: LbTables>(
                 && ip.is_plain
                 && details.first_byte::<F>() >> 6 == QUIC_SHORT_HEADER,
             opens: details.opens(ip),
-            interface: if origin == Origin::Host { 0 } else { details.uplink() },
+            interface: if origin.is_local() { 0 } else { details.uplink() },
             is_later_fragment: ip.coverage == Coverage::Later,
             source: F::wide(ip.source),
             destination: F::wide(ip.destination),
@@ -140,7 +141,7 @@ pub fn choose<'t, F: Family, T: LbTables>(
     }
     // Other nodes' own clients may have the same source, such as a load balancer's address.
     const { assert!(PRIVATE == NODE_LOCAL as u32) };
-    let marks = if origin == Origin::Host { NODE_LOCAL } else { (own & PRIVATE) as u8 };
+    let marks = if origin.is_local() { NODE_LOCAL } else { (own & PRIVATE) as u8 };
     let marks = marks & backend.links.marks;
     Ok(Choice { service, target_port, hash, ring, slot, backend, marks })
 }
@@ -220,7 +221,11 @@ pub fn opens<F: Family, P: Packet>(packet: &P, ip: &Ip<F>) -> bool {
 
 /// The flags of an address, if what clients send there is a frontend's.
 #[inline(always)]
-fn served_at<T: LbTables>(frontend: &Frontend, address: &Address, tables: &T) -> Option<u32> {
+pub(crate) fn served_at<T: NodeTables>(
+    frontend: &Frontend,
+    address: &Address,
+    tables: &T,
+) -> Option<u32> {
     if frontend.service == 0 {
         return None;
     }

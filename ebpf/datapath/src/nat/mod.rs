@@ -2,6 +2,7 @@
 
 pub(crate) mod dnat;
 pub(crate) mod headers;
+pub mod host_link;
 pub(crate) mod icmp_echo;
 mod request;
 pub(crate) mod rewrite;

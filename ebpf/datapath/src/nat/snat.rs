@@ -3,25 +3,25 @@
 //!
 //! The address is that of the uplink which leads there, and what no uplink leads to is rejected.
 //! Once a second the route is looked up again. When another uplink leads there, the flow goes on
-//! from that one's address, but for connections, which keep theirs. To an address of the node
-//! itself a flow comes from that very address, as the host's own flows do.
+//! from that one's address, but for connections, which keep theirs. A flow to a published port
+//! of the node itself comes from the address that it asks, and any other from the [`host_link`].
 //!
 //! What an external host sends to such a port goes to the task only if the task addressed that
 //! host. Anything else is the host's.
 
 use crate::{
     Reason, Skb, Verdict,
-    abi::{Config, SnatEntry, SnatKey, Stage, TO_FLOATING_IP},
+    abi::{Config, HOST_LINK_MAC, SnatEntry, SnatKey, Stage, TO_FLOATING_IP},
     conntrack::state::ending,
     handover::{discard, leave_to, reject},
     nat::rewrite::rewrite,
     nat::snat_port::{PortProbe, answered_task, entry_of, has_ended, is_from_server, response_key},
     nat::snat_source::{is_for_floating_service, pick_source},
-    nat::{NatTables, SnatEvent},
+    nat::{NatTables, SnatEvent, host_link},
     skb::longest,
     wire::bytes::mac_words,
     wire::ip::{Coverage, Family, Ip, Side, V4, tcp_flags},
-    wire::packet::{LOOPBACK, Packet, macs, put_macs},
+    wire::packet::{FROM_TASK, LOOPBACK, Packet, macs, put_macs},
     wire::protocol::{Protocol, RST, TCP, begins, both_ports},
 };
 
@@ -44,8 +44,10 @@ enum Within {
 pub(crate) enum Exit {
     /// It leaves by the uplink.
     Uplink,
-    /// It is for an address of the node itself.
-    Host,
+    /// It is for a port that the programs serve at an address of the node itself.
+    Loopback,
+    /// It is for the host's stack.
+    HostLink,
     /// It is left to [`egress`](crate::stages::egress), unchanged.
     Stage,
     /// It is larger than the MTU of its uplink, and unchanged.
@@ -58,7 +60,13 @@ impl Exit {
     /// The exit of a packet that has this source address now.
     #[inline(always)]
     pub(crate) fn of<F: Family>(source: F::Bits, destination: F::Bits) -> Self {
-        if source == destination { Self::Host } else { Self::Uplink }
+        if source == destination {
+            Self::Loopback
+        } else if host_link::contains::<F>(&F::wide(source)) {
+            Self::HostLink
+        } else {
+            Self::Uplink
+        }
     }
 
     /// Sends the packet there.
@@ -71,9 +79,13 @@ impl Exit {
     ) -> (Verdict, Reason) {
         match self {
             Self::Uplink => (Verdict::neighbour(uplink), Reason::TaskLeft),
-            // As one of the host's own.
-            Self::Host if put_macs(packet, [LOOPBACK; 2]) => (Verdict::HOST, Reason::TaskHome),
-            Self::Host => (Verdict::DROP, Reason::TaskRefused),
+            Self::Loopback if put_macs(packet, [LOOPBACK, FROM_TASK]) => {
+                (Verdict::HOST, Reason::TaskHome)
+            }
+            Self::HostLink if put_macs(packet, [mac_words(&HOST_LINK_MAC), FROM_TASK]) => {
+                (Verdict::redirect(tables.config().map_or(0, |it| it.host_link)), Reason::TaskHome)
+            }
+            Self::Loopback | Self::HostLink => (Verdict::DROP, Reason::TaskRefused),
             Self::Stage => leave_to(Stage::Egress),
             Self::TooBig => {
                 let mtu = tables.uplink(uplink).map_or(0, |uplink| uplink.mtu);
@@ -185,7 +197,7 @@ fn translate<F: Family, P: Skb, T: NatTables>(
     }
     // A connection from before an upgrade may have another source, and then keeps its way.
     if entry.by_default_uplink == TO_FLOATING_IP && source == F::node_address(config) {
-        return Ok(Exit::Host);
+        return Ok(Exit::Loopback);
     }
     Ok(Exit::of::<F>(source, ip.destination))
 }

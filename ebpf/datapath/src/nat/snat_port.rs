@@ -8,6 +8,8 @@
 //! A flow that finds all five taken searches the node's *spare* ports, and a datagram from a
 //! published port keeps that one. `SNAT_PORTS` remembers what these flows got.
 //!
+//! A port passes to another task only when no response can be due to its last holder.
+//!
 //! Source: RFC 5382 and RFC 4787, for how long a silent flow keeps its port.
 
 use crate::{
@@ -17,7 +19,7 @@ use crate::{
     },
     hash::{halves, last, round},
     nat::NatTables,
-    wire::bytes::mac_words,
+    wire::bytes::{mac_number, mac_words},
     wire::ip::{Family, Ip},
     wire::protocol::{Protocol, TCP, UDP, frontend_index},
 };
@@ -37,7 +39,7 @@ pub(crate) const OTHER_IDLE: u32 = 180;
 /// come (RFC 4787, REQ-5).
 const ANSWER_IDLE: u32 = 10;
 /// The port of name servers.
-const NAMES: u16 = 53;
+pub(crate) const NAMES: u16 = 53;
 /// For how long the remote host may still wait for stray segments of an ended connection, in
 /// seconds. A new one from the same port could be taken for that one; where no other port is free
 /// it is tried.
@@ -47,6 +49,9 @@ pub(crate) const ENDED_IDLE: u32 = 60;
 pub(crate) const SHORTAGE_IDLE: u32 = 10;
 /// The same for datagrams that nobody has answered, as statsd's, and for answered DNS queries.
 pub(crate) const SHORTAGE_UNANSWERED_IDLE: u32 = 2;
+/// For how many seconds after a datagram a response may be due, as in Linux's connection tracking.
+/// Until then, no other client gets its port, however short ports are.
+pub(crate) const RESPONSE_DUE: u32 = 30;
 /// How many ports the candidates are taken from.
 pub(crate) const PORTS: u16 = u16::MAX - SNAT_PORT_MIN + 1;
 
@@ -187,7 +192,7 @@ fn spare_ports<T: NatTables>(is_for_host: bool, tables: &T) -> [u16; 2] {
 /// A port for a flow that has none, network order; 0 where there is none. Key and entry as above.
 #[inline(always)] // one caller per program
 pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry) -> u16 {
-    // Firewall rules know a host's own tasks by the candidates' range.
+    // The host's own servers and clients may have any other port.
     let is_for_host = tables.own_address(&key.remote).is_some();
     let flow = SnatFlow::of(key, entry);
     let mut asked = SnatKey { port: 0, ..*key };
@@ -200,7 +205,9 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
         asked.port = tables.snat_port(&flow).unwrap_or(0);
     }
     if asked.port != 0 {
-        let rank = rank_port(tables, &asked, entry.seen);
+        // Responses at a published port are for whichever task has it now.
+        let rank =
+            rank_port(tables, &asked, entry.seen, |held| is_published || is_same_task(held, entry));
         if rank == FREE || is_published && rank != TAKEN {
             return keep(&flow, asked.port, tables);
         }
@@ -212,7 +219,7 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
     let mut probe = PortProbe::of(key, entry);
     for _ in 0..TRIES {
         asked.port = probe.next().to_be();
-        best = tables.better_port(&asked, entry.seen, best);
+        best = tables.better_port(&asked, entry, best);
         if rank(best) == FREE {
             return port(best);
         }
@@ -225,7 +232,7 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
     let mut probe = SpareProbe::of(key, entry, spare);
     for turn in 1..SPARE_TRIES + 1 {
         asked.port = probe.next().to_be();
-        best = tables.better_port(&asked, entry.seen, best);
+        best = tables.better_port(&asked, entry, best);
         if rank(best) == FREE || turn >= SPARE_CHOICE && rank(best) != TAKEN {
             break;
         }
@@ -236,10 +243,29 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
 /// One step of [`allocate_port`]: the better of the key's port and `best`, with the rank in the
 /// upper half. The verifier checks it once, and not for each of 133 steps.
 #[inline(always)] // the body of a global function
-pub fn better_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32, best: u64) -> u64 {
-    let rank =
-        u64::from(if is_reserved(key, tables) { TAKEN } else { rank_port(tables, key, now) });
+pub fn better_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry, best: u64) -> u64 {
+    // A flow that has not its first candidate is slow, so all tasks may take all candidates.
+    let is_shared_out = key.protocol != u32::from(TCP) && u16::from_be(key.port) < SNAT_PORT_MIN;
+    let task = last(round(mac_number(mac_words(&entry.task().0)), 0), 1);
+    if is_shared_out && !is_in_share(task, key.port) || is_reserved(key, tables) {
+        return best;
+    }
+    let rank = u64::from(rank_port(tables, key, entry.seen, |held| is_same_task(held, entry)));
     if rank > best >> 32 { rank << 32 | u64::from(key.port) } else { best }
+}
+
+/// Whether a client may take a port. Each is denied a different eighth of them, so that one client
+/// cannot take all that another could use.
+///
+/// * `client` - a hash of the client's address, or of a task's.
+#[inline(always)]
+pub(crate) fn is_in_share(client: u32, port: u16) -> bool {
+    last(round(u64::from(client) << 16 | u64::from(port), 0), 1) >> 29 != 0
+}
+
+#[inline(always)]
+fn is_same_task(one: &SnatEntry, other: &SnatEntry) -> bool {
+    mac_words(&one.task().0) == mac_words(&other.task().0)
 }
 
 /// The port at which a task's port is published, unless the host or another service has that on
@@ -281,19 +307,39 @@ pub(crate) fn is_reserved<T: NatTables>(key: &SnatKey, tables: &T) -> bool {
 }
 
 /// How well the port in this key suits a new flow: the higher the better, and 0 for not at all.
+///
+/// * `is_own` - whether responses to the flow that holds the port may reach the new flow's task.
 #[inline(always)]
-fn rank_port<T: NatTables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
+fn rank_port<T: NatTables>(
+    tables: &T,
+    key: &SnatKey,
+    now: u32,
+    is_own: impl FnOnce(&SnatEntry) -> bool,
+) -> u32 {
     // A copy, as above.
     let key = *key;
-    if tables.binding(&key).is_some() { TAKEN } else { rank_unbound(tables, &key, now) }
+    if tables.binding(&key).is_some() { TAKEN } else { rank_unbound(tables, &key, now, is_own) }
 }
 
 /// The same for a port that no flow to an external backend has.
 #[inline(always)]
-pub(crate) fn rank_unbound<T: NatTables>(tables: &T, key: &SnatKey, now: u32) -> u32 {
-    tables
-        .snat_entry(key)
-        .map_or(FREE, |entry| rank_idle([entry.seen, now], idle_timeouts(key, entry)))
+pub(crate) fn rank_unbound<T: NatTables>(
+    tables: &T,
+    key: &SnatKey,
+    now: u32,
+    is_own: impl FnOnce(&SnatEntry) -> bool,
+) -> u32 {
+    let Some(held) = tables.snat_entry(key) else { return FREE };
+    if may_get_response(key, held, now) && !is_own(held) {
+        return TAKEN;
+    }
+    rank_idle([held.seen, now], idle_timeouts(key, held))
+}
+
+/// A TCP segment is of no use to another connection, but a datagram is to any socket.
+#[inline(always)]
+fn may_get_response(key: &SnatKey, entry: &SnatEntry, now: u32) -> bool {
+    key.protocol != u32::from(TCP) && now.saturating_sub(entry.seen) < RESPONSE_DUE
 }
 
 /// The rank of a port whose flow has these [timeouts](idle_timeouts).
@@ -307,10 +353,11 @@ pub(crate) fn rank_idle([seen, now]: [u32; 2], (free_after, shortage_after): (u3
     }
 }
 
-/// Whether a flow keeps its port at this second, even where no other port is free.
+/// Whether no other task can get a flow's port at this second, even where no other port is free.
 #[must_use]
 pub fn holds_port(key: &SnatKey, entry: &SnatEntry, now: u32) -> bool {
-    now.saturating_sub(entry.seen) < idle_timeouts(key, entry).1
+    may_get_response(key, entry, now)
+        || now.saturating_sub(entry.seen) < idle_timeouts(key, entry).1
 }
 
 /// Seconds of silence after which a flow's port is free, and after which it may be taken in a

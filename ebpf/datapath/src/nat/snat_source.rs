@@ -3,7 +3,7 @@
 use crate::{
     abi::{Address, BY_CLIENT_ADDRESS, FLOATING, HAS_FLOATING, SnatEntry, SnatKey, TO_FLOATING_IP},
     hash::hash,
-    nat::NatTables,
+    nat::{NatTables, host_link},
     wire::bytes::mac_words,
     wire::ip::Family,
     wire::protocol::{Protocol, UDP, frontend_index},
@@ -37,7 +37,7 @@ pub(super) fn pick_source<F: Family, T: NatTables>(
     keeps: bool,
     tables: &T,
 ) {
-    if keeps && tables.is_own(&entry.address) {
+    if keeps && (tables.is_own(&entry.address) || host_link::contains::<F>(&entry.address)) {
         return;
     }
     if entry.by_default_uplink == TO_FLOATING_IP
@@ -45,7 +45,10 @@ pub(super) fn pick_source<F: Family, T: NatTables>(
     {
         entry.address = F::wide(F::node_address(config));
     } else if tables.is_own(&key.remote) {
-        entry.address = key.remote;
+        entry.address = match host_link::is_for_programs(key, tables) {
+            true => key.remote,
+            false => host_link::source::<F>(&key.remote),
+        };
     } else if let Some(address) = published_source::<F, _>(key, entry, uplink, tables) {
         entry.address = *address;
     } else if let Some(uplink) = tables.uplink(uplink) {

@@ -42,7 +42,7 @@ pub trait NatTables: ConntrackTables + StageTables {
     fn allocate_port(&self, key: &SnatKey, entry: &SnatEntry) -> u16;
 
     /// The same for [`better_port`](crate::better_port).
-    fn better_port(&self, key: &SnatKey, now: u32, best: u64) -> u64;
+    fn better_port(&self, key: &SnatKey, entry: &SnatEntry, best: u64) -> u64;
 
     /// The port that an egress flow was given, if no hash names it; network order.
     fn snat_port(&self, flow: &SnatFlow) -> Option<u16>;
@@ -50,7 +50,7 @@ pub trait NatTables: ConntrackTables + StageTables {
     /// Remembers that; false when there is no room.
     fn remember_snat_port(&self, flow: &SnatFlow, port: u16) -> bool;
 
-    /// Where a local task's UDP port is published.
+    /// Where a local task's UDP port, or a forwarder's target port, is published.
     ///
     /// * `owner` - see [`SnatEntry::owner`].
     fn published(&self, owner: u64) -> Option<&Published>;

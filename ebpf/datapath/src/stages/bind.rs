@@ -3,7 +3,7 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Address, Binding, Config, SnatKey, Stage},
+    abi::{Address, Binding, Config, SnatEntry, SnatKey, Stage},
     conntrack::flow::is_udp,
     external::{binding, port},
     handover::{Decision, conclude, discard, leave_to, weight},
@@ -54,9 +54,10 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     }
     let mut key = binding::key_of(&new.flow, forwarder);
     // Through a virtual IP, a task chooses the port.
-    let is_any_port = forwarder.port == 0 && new.flow.protocol >> 8 != 0;
-    let exposes_node = is_any_port && (new.uplink == 0 || tables.node_at(&key.remote).is_some());
-    if exposes_node || is_for_tunnel(&key, config, tables) {
+    let is_chosen = forwarder.port == 0 && new.flow.protocol >> 8 != 0;
+    let is_target =
+        || tables.published(SnatEntry::owner(forwarder.mac, new.flow.task_port)).is_some();
+    if is_chosen && !is_target() || is_for_tunnel(&key, config, tables) {
         return Err(Reason::ExternalForbidden);
     }
     // An earlier forwarder of this address may have left one.

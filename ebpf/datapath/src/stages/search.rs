@@ -17,7 +17,7 @@ use crate::{
     abi::{Backend, Counter, Links, Message, MessageKind, NODES_MAX, Request, Slot, Stage},
     handover::{Decision, conclude, leave_to, or_drop, weight},
     lb::pins::WEAK,
-    lb::search_budget::{Account, Purpose},
+    lb::search_budget::{Account, Purpose, cost},
     lb::select::{Place, place_of},
     lb::unanswered::{index_of, may_query},
     nat::headers::read,
@@ -109,7 +109,8 @@ impl Search {
             Protocol::Udp if !selected.is_sticky() => Purpose::Session,
             _ => Purpose::Client,
         };
-        let account = Account { purpose, service, cost: selected.links.cost, key: place.key };
+        let cost = cost(selected.links.cost, ip.length);
+        let account = Account { purpose, service, cost, key: place.key };
         Ok(Self { place, slot, account, is_udp: ip.protocol == Protocol::Udp })
     }
 

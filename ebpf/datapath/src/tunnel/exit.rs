@@ -110,7 +110,13 @@ pub(crate) fn leave_host<P: Skb>(
     config: &Config,
 ) -> (Verdict, Reason) {
     match verdict.action {
-        Action::Peer if packet.set_tunnel(0, &config.address, &config.address) => (verdict, reason),
+        Action::Peer if packet.set_tunnel(0, &config.address, &config.address) => {
+            // What the host sends on the host link is not addressed to the link's peer.
+            if !packet.is_for_this_host() {
+                packet.claim();
+            }
+            (verdict, reason)
+        }
         Action::Peer | Action::Drop => (Verdict::DROP, Reason::TcRefused),
         _ => (verdict, reason),
     }

@@ -19,6 +19,9 @@ pub(crate) const LOOPBACK: MacWords = (0, 0);
 /// loopback.
 pub(crate) const ANSWER: MacWords = (0x02, 0);
 
+/// Source MAC of a task's packet for its own node.
+pub(crate) const FROM_TASK: MacWords = (0x06, 0);
+
 /// What the outer headers of a packet in VXLAN say.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

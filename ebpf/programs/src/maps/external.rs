@@ -80,14 +80,14 @@ impl ExternalTables for Maps {
     }
 
     #[inline(always)]
-    fn find_binding_port(&self, key: &SnatKey, hash: u32, is_full: bool) -> u16 {
+    fn find_binding_port(&self, key: &SnatKey, hashes: u64, is_full: bool) -> u16 {
         // SAFETY: it is a reference.
-        unsafe { global_functions::find_binding_port(key, hash, is_full) }
+        unsafe { global_functions::find_binding_port(key, hashes, is_full) }
     }
 
     #[inline(always)]
-    fn better_binding_port(&self, key: &SnatKey, is_full: bool, best: u64) -> u64 {
+    fn better_binding_port(&self, key: &SnatKey, client: u32, is_full: bool, best: u64) -> u64 {
         // SAFETY: it is a reference.
-        unsafe { global_functions::better_binding_port(key, is_full, best) }
+        unsafe { global_functions::better_binding_port(key, client, is_full, best) }
     }
 }

@@ -83,12 +83,19 @@ pub unsafe extern "C" fn allocate_port(key: *const SnatKey, entry: *const SnatEn
 /// See [`better_port`](shoal_datapath::better_port).
 ///
 /// # Safety
-/// `key` is a reference or null.
+/// The pointers are references or null.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn better_port(key: *const SnatKey, now: u32, best: u64) -> u64 {
+pub unsafe extern "C" fn better_port(
+    key: *const SnatKey,
+    entry: *const SnatEntry,
+    best: u64,
+) -> u64 {
     // SAFETY: as the caller promises.
-    unsafe { key.as_ref() }.map_or(0, |key| shoal_datapath::better_port(&Maps, key, now, best))
+    let (Some(key), Some(entry)) = (unsafe { (key.as_ref(), entry.as_ref()) }) else {
+        return 0;
+    };
+    shoal_datapath::better_port(&Maps, key, entry, best)
 }
 
 /// See [`find_binding_port`](external::find_binding_port).
@@ -97,9 +104,10 @@ pub unsafe extern "C" fn better_port(key: *const SnatKey, now: u32, best: u64) -
 /// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn find_binding_port(key: *const SnatKey, hash: u32, is_full: bool) -> u16 {
+pub unsafe extern "C" fn find_binding_port(key: *const SnatKey, hashes: u64, is_full: bool) -> u16 {
     // SAFETY: as the caller promises.
-    unsafe { key.as_ref() }.map_or(0, |key| external::find_binding_port(&Maps, key, hash, is_full))
+    unsafe { key.as_ref() }
+        .map_or(0, |key| external::find_binding_port(&Maps, key, hashes, is_full))
 }
 
 /// See [`better_binding_port`](external::better_binding_port).
@@ -108,8 +116,13 @@ pub unsafe extern "C" fn find_binding_port(key: *const SnatKey, hash: u32, is_fu
 /// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn better_binding_port(key: *const SnatKey, is_full: bool, best: u64) -> u64 {
+pub unsafe extern "C" fn better_binding_port(
+    key: *const SnatKey,
+    client: u32,
+    is_full: bool,
+    best: u64,
+) -> u64 {
     // SAFETY: as the caller promises.
     unsafe { key.as_ref() }
-        .map_or(0, |key| external::better_binding_port(&Maps, key, is_full, best))
+        .map_or(0, |key| external::better_binding_port(&Maps, key, client, is_full, best))
 }

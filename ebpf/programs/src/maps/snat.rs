@@ -80,9 +80,9 @@ impl NatTables for Maps {
     }
 
     #[inline(always)]
-    fn better_port(&self, key: &SnatKey, now: u32, best: u64) -> u64 {
-        // SAFETY: it is a reference.
-        unsafe { global_functions::better_port(key, now, best) }
+    fn better_port(&self, key: &SnatKey, flow: &SnatEntry, best: u64) -> u64 {
+        // SAFETY: they are references.
+        unsafe { global_functions::better_port(key, flow, best) }
     }
 
     #[inline(always)]

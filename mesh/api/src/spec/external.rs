@@ -141,6 +141,12 @@ fn checked_weight(weight: u32) -> Result<u32, String> {
     fits.then_some(weight).ok_or_else(|| format!("use a weight from 0 to {WEIGHT_MAX}"))
 }
 
+/// The ports on which a service with these ports reaches a backend that names none.
+#[must_use]
+pub fn target_ports(ports: &[PortConfig]) -> BTreeSet<u32> {
+    single_ports(ports).map(|it| it.target_port).collect()
+}
+
 /// Checks a spec's external backends.
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
     let backends = spec.backends();
@@ -179,7 +185,7 @@ fn check_list(spec: &ServiceSpec) -> Result<(), String> {
     if spec.backends().len() > BACKENDS_MAX {
         return Err(format!("a service may have {BACKENDS_MAX} external backends at most"));
     }
-    let targets: BTreeSet<u32> = single_ports(spec.ports()).map(|it| it.target_port).collect();
+    let targets = target_ports(spec.ports());
     let mut seen = BTreeSet::new();
     for ExternalBackend { address, weight } in spec.backends() {
         let server: Server = address.parse()?;

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_api::external::target_ports;
 use shoal_api::features::Feature;
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
@@ -195,9 +196,13 @@ impl Pass<'_, '_> {
     /// * `tasks` - the backend's wanted forwarders.
     fn keep(&mut self, backend: &ExternalBackend, tasks: &[&Task]) {
         let (wanted, now) = (self.service.forwarder(backend), self.draft.now());
+        let has_overlay = self.spec.networks().iter().any(|it| !it.is_bridge());
+        let targets = target_ports(&self.service.ports);
         let is_current = |it: &Task| {
             it.spec.as_deref() == Some(&wanted)
                 && it.ports.is_empty() == self.service.ports.is_empty()
+                // On an overlay network, a forwarder admits only its own target ports.
+                && (!has_overlay || target_ports(&it.ports) == targets)
                 && self.nodes.contains_key(&Id::of(&it.node_id))
         };
         let standing = |it: &Task| (it.is_up(), is_ready(it));

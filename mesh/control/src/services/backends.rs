@@ -17,16 +17,20 @@ type Own<'a> = (&'a str, &'a [PortConfig]);
 /// A server on a node's host is a backend like any other, unless its port is the cluster's.
 pub(super) fn check(store: &Store, spec: &ServiceSpec, own: Own<'_>) -> Result<(), Invalid> {
     let mut servers = spec.backends().iter().filter_map(|it| it.address.parse().ok());
-    let has_overlay = spec.networks().iter().any(|it| !it.is_bridge());
-    let why = servers.find_map(|server| conflict(store, server, own, has_overlay));
+    let why = servers.find_map(|server| conflict(store, server, own));
     why.map_or(Ok(()), |why| Err(InvalidBalancing::Value("--backend", why).into()))
 }
 
-fn conflict(store: &Store, server: Server, own: Own<'_>, has_overlay: bool) -> Option<String> {
+fn conflict(store: &Store, server: Server, own: Own<'_>) -> Option<String> {
     let ip = server.ip;
     if store.addresses().any(|address| address.ips().any(|it| it == ip)) {
         return Some(format!(
             "{ip} is a floating IP of this cluster: use the server's own address"
+        ));
+    }
+    if server.port.is_none() && own.1.is_empty() {
+        return Some(format!(
+            "no port of {ip} would be reachable: write it as IP:PORT, or publish its ports"
         ));
     }
     let mut targets = server.targets(own.1);
@@ -38,12 +42,6 @@ fn conflict(store: &Store, server: Server, own: Own<'_>, has_overlay: bool) -> O
         return Some(format!("{vxlan}/udp is the cluster's data path port: use another one"));
     }
     let node = store.nodes().find(|node| has_address(node, ip))?;
-    if has_overlay && server.port.is_none() {
-        return Some(format!(
-            "{ip} is node {}, whose ports the virtual IP would all expose: add the server's port",
-            node.hostname()
-        ));
-    }
     targets.into_iter().find_map(|(protocol, port)| {
         let what = user_of(store, (node, ip), (protocol, port), own)?;
         Some(format!(

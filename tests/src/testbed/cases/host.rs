@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    DIRECT_RETURN, ELSEWHERE, Flow, FlowKey, Mac, NO_PREVIOUS_OWNERS, SnatEntry, SnatKey,
-    TO_FLOATING_IP, VNI_INGRESS, VNI_RETURN,
+    DIRECT_RETURN, ELSEWHERE, Flow, FlowKey, Frontend, HOST_LINK_MAC, Mac, NO_PREVIOUS_OWNERS,
+    SnatEntry, SnatKey, TO_FLOATING_IP, VNI_INGRESS, VNI_RETURN,
 };
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::{ACK, Protocol, RST, SYN};
@@ -18,6 +18,8 @@ use super::bound::{FLOATER, float};
 const NONE: Mac = [0; 6];
 /// Source MAC of a task's answer to a client on its way to the host's stack.
 const ANSWER_MAC: Mac = [2, 0, 0, 0, 0, 0];
+/// Source MAC of a task's packet for its own node.
+const FROM_TASK: Mac = [6, 0, 0, 0, 0, 0];
 const LOCALHOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 /// What Debian resolves the host name to.
 const HOST_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
@@ -73,7 +75,7 @@ fn passes(name: &'static str, packet: &Packet) -> Case {
 }
 
 pub fn cases() -> Vec<Case> {
-    [clients(), answers(), tasks(), at_a_floating_ip()].concat()
+    [clients(), answers(), tasks(), filtered_tasks(), at_a_floating_ip()].concat()
 }
 
 fn clients() -> Vec<Case> {
@@ -198,45 +200,121 @@ fn answers() -> Vec<Case> {
 }
 
 fn tasks() -> Vec<Case> {
-    let asks = |port| frame(GATEWAY_MAC, LEAVER_MAC).ipv4(LEAVER, HERE).tcp_with(SYN, 40_000, port);
-    let source_port = |port| u16::from_be(question(6, port).0.port);
-    let answered = |port| {
-        let (key, flow) = question(6, port);
-        (key, SnatEntry { answered: 1, ..flow })
+    let asks = |at| frame(GATEWAY_MAC, LEAVER_MAC).ipv4(LEAVER, at);
+    let on_link = |at, protocol, port| {
+        let (key, flow) = question_at(at, protocol, port);
+        (key, SnatEntry { address: bytes(on_host_link(at)), ..flow })
     };
-    let home = |name, port| {
-        Case::new(Hook::TaskTc, name, &asks(port))
-            .is(Verdict::HOST, Reason::TaskHome)
-            .becomes(&on_host(HERE, HERE).tcp_with(SYN, source_port(port), port))
-            .translates(question(6, port))
+    let source_port = |(key, _): (SnatKey, SnatEntry)| u16::from_be(key.port);
+    let by_link = |name, at, port| {
+        let (flow, link) = (on_link(at, 6, port), frame(HOST_LINK_MAC, FROM_TASK));
+        Case::new(Hook::TaskTc, name, &asks(at).tcp_with(SYN, 40_000, port))
+            .is(Verdict::redirect(HOST_LINK), Reason::TaskHome)
+            .becomes(&link.ipv4(on_host_link(at), at).tcp_with(SYN, source_port(flow), port))
+            .translates(flow)
     };
-    let back = |name, source: Mac, port| {
-        host(name, &frame(NONE, source).ipv4(HERE, HERE).tcp(port, source_port(port)))
-            .when(move |world| world.snat.extend([question(6, port)]))
+    let by_loopback = |name, packet: &Packet, flow| {
+        Case::new(Hook::TaskTc, name, packet).is(Verdict::HOST, Reason::TaskHome).translates(flow)
+    };
+    let back = |name, macs: Packet, to, port, flow: (SnatKey, SnatEntry)| {
+        host(name, &macs.ipv4(HERE, to).tcp(port, source_port(flow)))
+            .when(move |world| world.snat.extend([flow]))
             .is(Verdict::peer(INTERFACE), Reason::TcAnswered)
             .becomes(&frame(LEAVER_MAC, GATEWAY_MAC).ipv4(HERE, LEAVER).tcp(port, 40_000))
-            .translates(answered(port))
+            .translates((flow.0, SnatEntry { answered: 1, ..flow.1 }))
     };
+    let from_task = || frame(NONE, FROM_TASK).ipv4(HERE, HERE);
+    let (published, hairpin) = (question(6, 9090), question(17, 62_000));
+    let ssh = on_link(HERE, 6, 22);
+    let idle = (ssh.0, SnatEntry { seen: NOW - 1, ..on_link(SECOND_HERE, 6, 22).1 });
+    let on_the_link = frame(HOST_LINK_MAC, FROM_TASK).ipv4(on_host_link(SECOND_HERE), HERE);
     vec![
-        home("a task's question to its host goes there as one of the host's own", 22),
-        home("a task's question to its host reaches a published port", 9090),
-        {
-            let asks = |from| frame(NONE, NONE).ipv4(from, SECOND_HERE).tcp_with(SYN, 40_000, 22);
-            let (key, flow) = question_at(SECOND_HERE, 6, 22);
-            let sent =
-                |from, port| frame(NONE, NONE).ipv4(from, SECOND_HERE).tcp_with(SYN, port, 22);
-            let name = "to any of its addresses, from that one";
-            Case::new(Hook::TaskTc, name, &asks(LEAVER).between(GATEWAY_MAC, LEAVER_MAC))
-                .is(Verdict::HOST, Reason::TaskHome)
-                .becomes(&sent(SECOND_HERE, u16::from_be(key.port)))
-                .translates((key, flow))
-        },
-        back("the host's answer goes to the task that asked", NONE, 22),
-        back("another task's answer goes to the task that asked", ANSWER_MAC, 9090),
+        by_link("a task reaches its host on the host link", HERE, 22),
+        by_link("at any of its addresses", SECOND_HERE, 22),
+        by_link("also at a published port of the host network", HERE, 9090)
+            .when(on_host_network)
+            .translates(on_link(HERE, 6, 9090)),
+        Case::new(
+            Hook::TaskTc,
+            "a connection keeps its address there",
+            &asks(HERE).tcp(40_000, 22),
+        )
+        .when(move |world| world.snat.extend([idle]))
+        .is(Verdict::redirect(HOST_LINK), Reason::TaskHome)
+        .becomes(&on_the_link.tcp(source_port(ssh), 22))
+        .translates((idle.0, SnatEntry { seen: NOW, ..idle.1 })),
+        by_loopback(
+            "a task reaches a published port of its node on the loopback",
+            &asks(HERE).tcp_with(SYN, 40_000, 9090),
+            published,
+        )
+        .becomes(&from_task().tcp_with(SYN, source_port(published), 9090)),
+        by_loopback("and another task's SNAT port", &asks(HERE).udp(40_000, 62_000), hairpin)
+            .becomes(&from_task().udp(source_port(hairpin), 62_000)),
+        back(
+            "the host's answer goes to the task that asked",
+            frame(HOST_LINK_MAC, HOST_LINK_MAC),
+            on_host_link(HERE),
+            22,
+            ssh,
+        )
+        .for_another_host(),
+        back(
+            "another task's answer goes to the task that asked",
+            frame(NONE, ANSWER_MAC),
+            HERE,
+            9090,
+            published,
+        ),
         passes(
             "a port that no task's flow has is the host's",
             &on_host(HERE, HERE).tcp(22, 61_000),
         ),
+    ]
+}
+
+fn on_host_network(world: &mut World) {
+    let frontend = world.frontends.get_mut(&(Protocol::Tcp, 9090)).expect("it is published");
+    frontend.backend = Frontend::HOST_NETWORK;
+}
+
+fn filtered_tasks() -> Vec<Case> {
+    let from_task = || frame(NONE, FROM_TASK).ipv4(HERE, HERE);
+    let syn = |port| from_task().tcp_with(SYN, 40_000, port);
+    let on_link = frame(HOST_LINK_MAC, FROM_TASK).ipv4(on_host_link(HERE), HERE);
+    let on_link = on_link.tcp_with(SYN, 40_000, 9090);
+    let refused = |name, port| {
+        let reset = frame(NONE, ANSWER_MAC).ipv4(HERE, HERE).id(0);
+        host(name, &syn(port))
+            .is(Verdict::HOST, Reason::TcNoTask)
+            .becomes(&reset.tcp_with(RST | ACK, port, 40_000).numbers(0, 0x0102_0305))
+    };
+    vec![
+        host("a task does not pass an allow list at its own node", &syn(9090))
+            .when(|world| world.restrict(&[STRANGER], 32))
+            .is(Verdict::DROP, Reason::TcNotAllowed),
+        host("unless that has the node", &syn(9090))
+            .when(|world| world.restrict(&[HERE], 32))
+            .is(Verdict::peer(INTERFACE), Reason::TcDelivered)
+            .counts(Reason::FlowNew)
+            .serves(LOCAL_SERVICE)
+            .becomes(&to_task().tcp_with(SYN, 40_000, 90))
+            .remembers(own_flow(HERE, 1)),
+        host("a task is filtered at a port of the host network", &on_link)
+            .when(|world| world.restrict(&[STRANGER], 32))
+            .when(on_host_network)
+            .is(Verdict::DROP, Reason::TcNotAllowed),
+        passes("by its node's address", &on_link)
+            .when(|world| world.restrict(&[HERE], 32))
+            .when(on_host_network),
+        refused("a task opens no connection to the host on the loopback", 22),
+        refused("not even at the port of a service without tasks", 7070),
+        passes("but one that is open there goes on", &from_task().tcp(40_000, 22)),
+        host(
+            "a task's packet that cannot be read is dropped there",
+            &from_task().payload(&[8; 16]),
+        )
+        .is(Verdict::DROP, Reason::TaskMalformed),
     ]
 }
 
@@ -254,7 +332,11 @@ fn at_a_floating_ip() -> Vec<Case> {
         asks("a task's own node serves it at a floating IP", 8080)
             .when(|world| world.config.address4 = own.octets())
             .is(Verdict::HOST, Reason::TaskHome)
-            .becomes(&on_host(own, FLOATER).tcp_with(SYN, u16::from_be(served.0.port), 8080))
+            .becomes(&frame(NONE, FROM_TASK).ipv4(own, FLOATER).tcp_with(
+                SYN,
+                u16::from_be(served.0.port),
+                8080,
+            ))
             .translates((
                 served.0,
                 SnatEntry { address: bytes(own), by_default_uplink: TO_FLOATING_IP, ..served.1 },

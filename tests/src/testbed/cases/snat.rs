@@ -309,17 +309,17 @@ fn datagrams() -> Vec<Case> {
         leaves("all that a task sends datagrams to see one port", &asks(LEAVER, OWN_PORT))
             .becomes(&asks(HERE, port((key, flow))))
             .translates((to_other, flow)),
-        leaves("an answered question for a name keeps its port for ten seconds", &datagram(53))
-            .when(taken(53, 10))
+        leaves("an answered question for a name keeps its port for 30 seconds", &datagram(53))
+            .when(taken(53, 30))
             .becomes(&from_node().udp_without_checksum(port((key, flow)), 53))
             .translates((key, flow)),
         rejected(
-            "in a shortage, others that were answered keep theirs for ten seconds",
-            &datagram(443),
+            "in a shortage too, because a second response may be due",
+            &datagram(53),
             Reason::TaskNoPort,
-            &error_about(&datagram(443), [LEAVER.into(), SERVER.into()], (3, 3, 0)),
+            &error_about(&datagram(53), [LEAVER.into(), SERVER.into()], (3, 3, 0)),
         )
-        .when(taken(443, 9)),
+        .when(taken(53, 29)),
     ]
 }
 

@@ -9,13 +9,16 @@ use shoal_datapath::{Reason, Verdict};
 
 use super::super::{Case, Hook, world::*};
 use super::bound::{FLOATER, both, float};
+use super::error_about;
 use super::snat::{
-    OWN_PORT, connection, flow, from_leaver, from_node, leaves, others, passes, port, returns, syn,
-    to_leaver, to_node,
+    OWN_PORT, SERVER, connection, flow, from_leaver, from_node, leaves, others, passes, port,
+    returns, syn, to_leaver, to_node,
 };
 
 /// The node's only spare port.
 const SPARE: u16 = 2_000;
+/// A spare port that is not in the share of `LEAVER`.
+const DENIED_SPARE: u16 = 2_004;
 /// A UDP port of a service whose ring leads to another node.
 const PUBLISHED: u16 = 5_353;
 
@@ -49,6 +52,28 @@ fn spare() -> Vec<Case> {
     };
     let statsd = |nth| flow(17, OWN_PORT, 8_125, nth);
     let metric = |packet: super::Packet, port| packet.udp_without_checksum(port, 8_125);
+    // All candidates are taken by a task. The third has been silent longest, for so many seconds.
+    let short = |name, task, oldest: u32| {
+        Case::new(Hook::TaskTc, name, &metric(from_leaver(), OWN_PORT)).when(move |world| {
+            for (nth, less) in [2, 1, 0, 1, 3].into_iter().enumerate() {
+                let (key, entry) = statsd(nth);
+                let (owner, seen) = (SnatEntry::owner(task, 7), NOW - oldest.saturating_sub(less));
+                world.snat.insert(key, SnatEntry { owner, seen, ..entry });
+            }
+        })
+    };
+    let gives_way = |name, task, oldest| {
+        short(name, task, oldest)
+            .is(Verdict::neighbour(UPLINK), Reason::TaskLeft)
+            .becomes(&metric(from_node(), port(statsd(2))))
+            .translates(statsd(2))
+    };
+    let refused = |case: Case| {
+        let ends = [LEAVER.into(), SERVER.into()];
+        let error = error_about(&metric(from_leaver(), OWN_PORT), ends, (3, 3, 0));
+        case.is(Verdict::peer(INTERFACE), Reason::TaskNoPort)
+            .becomes(&error.between(LEAVER_MAC, GATEWAY_MAC))
+    };
     vec![
         leaves("a connection whose candidates are taken gets a spare port", &syn())
             .when(crowded)
@@ -90,18 +115,16 @@ fn spare() -> Vec<Case> {
             .translates(answered(spare)),
         passes("the host's server at that port keeps its clients", &to_node().tcp(50_000, SPARE))
             .when(known(spare)),
-        leaves(
-            "in a shortage, the oldest unanswered flow gives way",
-            &metric(from_leaver(), OWN_PORT),
-        )
-        .when(|world| {
-            for (nth, idle) in [1, 2, 3, 2, 0].into_iter().enumerate() {
-                let (key, entry) = others(statsd(nth));
-                world.snat.insert(key, SnatEntry { answered: 0, seen: NOW - idle, ..entry });
-            }
-        })
-        .becomes(&metric(from_node(), port(statsd(2))))
-        .translates(statsd(2)),
+        gives_way("in a shortage, a task's own oldest flow gives way", LEAVER_MAC, 3),
+        gives_way("another task's does when no response can be due", TASK_MAC, 30),
+        refused(short("but not before", TASK_MAC, 29)),
+        refused(short("a task is denied an eighth of the spare ports", TASK_MAC, 0))
+            .when(|world| world.config.spare_ports = [DENIED_SPARE, 1]),
+        leaves("and gets the others", &metric(from_leaver(), OWN_PORT))
+            .when(|world| world.snat.extend((0..5).map(|nth| others(statsd(nth)))))
+            .when(|world| world.config.spare_ports = [DENIED_SPARE, 2])
+            .becomes(&metric(from_node(), DENIED_SPARE + 1))
+            .translates_apart(at(DENIED_SPARE + 1, statsd(0))),
     ]
 }
 

@@ -46,11 +46,11 @@ impl ExternalTables for Memory<'_> {
         tables.bindings.retain(|at, it| Some(*at) != key || it.flow != *flow);
     }
 
-    fn find_binding_port(&self, key: &SnatKey, hash: u32, is_full: bool) -> u16 {
-        find_binding_port(self, key, hash, is_full)
+    fn find_binding_port(&self, key: &SnatKey, hashes: u64, is_full: bool) -> u16 {
+        find_binding_port(self, key, hashes, is_full)
     }
 
-    fn better_binding_port(&self, key: &SnatKey, is_full: bool, best: u64) -> u64 {
-        better_binding_port(self, key, is_full, best)
+    fn better_binding_port(&self, key: &SnatKey, client: u32, is_full: bool, best: u64) -> u64 {
+        better_binding_port(self, key, client, is_full, best)
     }
 }

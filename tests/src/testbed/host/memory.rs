@@ -388,8 +388,8 @@ impl NatTables for Memory<'_> {
         allocate_port(self, key, entry)
     }
 
-    fn better_port(&self, key: &SnatKey, now: u32, best: u64) -> u64 {
-        better_port(self, key, now, best)
+    fn better_port(&self, key: &SnatKey, entry: &SnatEntry, best: u64) -> u64 {
+        better_port(self, key, entry, best)
     }
 
     fn snat_port(&self, flow: &SnatFlow) -> Option<u16> {

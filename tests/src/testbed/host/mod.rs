@@ -31,8 +31,9 @@ pub fn run(case: &Case) -> Outcome {
     // Only the kernel's stack behind the VXLAN device would refuse the task's frame.
     assert_eq!(
         packet.claimed && verdict != Verdict::DROP,
-        case.hook == Hook::MeshTc && verdict.action == Action::Peer,
-        "{}: a frame out of a tunnel is claimed for the task, and no other",
+        (case.hook == Hook::MeshTc || case.hook == Hook::HostTc && case.context.other_host)
+            && verdict.action == Action::Peer,
+        "{}: a frame out of a tunnel or the host link is claimed for the task, and no other",
         case.name
     );
     let redirected = matches!(verdict.action, Action::Redirect | Action::Inside);

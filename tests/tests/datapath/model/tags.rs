@@ -3,12 +3,12 @@
 //!
 //! Each payload names its client, so a frame that is restored with another's headers shows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use shoal_datapath::Verdict;
 use shoal_datapath::abi::{
-    NO_PREVIOUS_OWNERS, PathField, TAG_OFFER, TAG_QUARANTINE_MS, VNI_INGRESS,
+    NO_PREVIOUS_OWNERS, PROBE_BOUNCE, PathField, TAG_OFFER, TAG_QUARANTINE_MS, VNI_INGRESS,
 };
 use shoal_datapath::bypass::receiver;
 use shoal_tests::testbed::host::{self, Node, Sent};
@@ -18,8 +18,10 @@ use shoal_tests::testbed::{Context, Hook};
 
 use super::{Dice, number};
 
-/// By index, which is the node's number less one.
+/// By index, which is the address's last byte less one.
 const ADDRESSES: [Ipv4Addr; 3] = [HERE, THERE, THIRD];
+/// Their numbers. The senders' tags share entries at the receiver.
+const NUMBERS: [u16; 3] = [1, 2, 22];
 const RECEIVER: usize = 1;
 const BURSTS: usize = 150;
 
@@ -61,7 +63,8 @@ fn rivals() -> Vec<Client> {
     let found = (0xc612_0000..0xc614_0000_u32).find_map(|address| {
         let side = u16::from(address % 2 == 1);
         let client = Client { ingress: usize::from(2 * side), address: address.into() };
-        let sides = by_entry.entry(receiver::index(2 * side + 1, client.tag())).or_default();
+        let entry = receiver::index(NUMBERS[client.ingress], client.tag());
+        let sides = by_entry.entry(entry).or_default();
         sides[usize::from(side)].push(client);
         sides.iter().all(|it| it.len() >= 2).then(|| sides.concat())
     });
@@ -71,7 +74,11 @@ fn rivals() -> Vec<Client> {
 fn world(address: Ipv4Addr) -> World {
     let mut world = World::new();
     let own = address.octets()[3];
-    (world.config.node, world.config.address) = (own.into(), bytes(address));
+    (world.config.node, world.config.address) = (NUMBERS[usize::from(own - 1)], bytes(address));
+    let mut third = world.nodes.remove(&3).expect("there are three");
+    third.number = NUMBERS[2];
+    world.node_numbers.insert(third.address, third.number.into());
+    world.nodes.insert(third.number, third);
     (world.config.bypass_port, world.addresses) = (VXLAN_PORT.into(), vec![address.into()]);
     for node in world.nodes.values_mut() {
         (node.source, node.next_hop) = ([2, 0, 0, 0, 0, own], [2, 0, 0, 0, 0, node.address[15]]);
@@ -200,6 +207,13 @@ fn the_model_misdelivers_without_either_guard() {
 }
 
 #[test]
-fn a_flow_has_the_same_tag_in_every_release() {
-    assert_eq!(Client { ingress: 0, address: CLIENT }.tag(), 31_477);
+fn a_flow_has_the_same_tag_in_every_release_that_bounces_probes_alike() {
+    assert_eq!((PROBE_BOUNCE, Client { ingress: 0, address: CLIENT }.tag()), (2_048, 3_028));
+}
+
+#[test]
+fn the_flows_to_one_node_share_about_a_thousand_tags() {
+    let clients =
+        (0xc612_0000..0xc612_4000_u32).map(|it| Client { ingress: 0, address: it.into() });
+    assert_eq!(BTreeSet::from_iter(clients.map(Client::tag)).len(), 1_024);
 }

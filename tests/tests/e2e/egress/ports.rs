@@ -114,6 +114,7 @@ fn ports_to_the_own_host_stay_in_their_range_and_a_shortage_is_told_at_once() {
     allow_many_files();
     let cluster = Cluster::up("os", 1);
     let task = cluster.shells("pool", &[]).remove(0);
+    cluster.must(cluster.lab.open_port(PORT));
     let (listener, server) = (listen(&cluster, "n1"), (cluster.lab.addr("n1"), PORT).into());
     let (open, error) = cluster.must(task.inside(|| {
         let mut open = Vec::new();

@@ -32,6 +32,7 @@ networks:
         let deploy = ["stack", "deploy", "--detach=false", "-c", "-", name];
         cluster.must(lab.shoal_with_input("n1", &deploy, &stack));
     }
+    cluster.must(lab.accept("input", "iifname shoal0 tcp dport 9000"));
     let host = cluster.must(lab.inside("n1", || Ok(TcpListener::bind("0.0.0.0:9000")?)).flatten());
     let flagged =
         cluster.shells("flagged", &["--host", "host.docker.internal:host-gateway"]).remove(0);

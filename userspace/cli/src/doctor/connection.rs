@@ -48,6 +48,15 @@ pub(super) async fn examine(
                 let nodes = tasks.filter_map(|task| Some((task, state.node(&task.node_id)?)));
                 let sources: BTreeSet<Source> =
                     nodes.map(|(task, node)| source_of(task, node, ip, to_node)).collect();
+                let is_own = |node: &&Node| {
+                    let is_there = |it: &Source| matches!(it, Source::Tasks { node: name, .. } if name == node.hostname());
+                    sources.iter().any(is_there)
+                };
+                if let Some(node) = to_node.filter(is_own)
+                    && route::published(to, &state.services).is_err()
+                {
+                    return Ok(vec![server_of_host(node, to)]);
+                }
                 route::filtered(&sources, to, &state.services, &deny::stored(client).await?)
             }
             None => route::internal(source, to, state, &client.networks().await?),
@@ -109,6 +118,19 @@ pub(super) async fn examine(
     });
     steps.extend(listeners.await);
     Ok(steps)
+}
+
+/// For tasks that connect to their own host, at a port that no service publishes.
+fn server_of_host(node: &Node, to: &Target) -> Finding {
+    let (port, protocol) = (to.port, to.protocol.word());
+    let message = format!(
+        "port {port}/{protocol} is not published, so the host's firewall judges its tasks' \
+         connections, which was not checked"
+    );
+    Area::Filter.warning(node.hostname(), message).fix(format!(
+        "If the firewall drops by default, add a rule such as `nft add rule inet filter input \
+         iifname shoal0 {protocol} dport {port} accept`."
+    ))
 }
 
 pub(super) fn hosts(state: &Snapshot, node: &Node, service: &Service) -> bool {

@@ -103,7 +103,7 @@ pub(super) fn internal<'s>(
 }
 
 /// To a published port, whoever the client is.
-fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Route<'s>, Finding> {
+pub(super) fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Route<'s>, Finding> {
     let (ip, shown) =
         (address::parse(&to.host).ok(), format!("{}/{}", to.port, to.protocol.word()));
     let fits = |it: &PortConfig| {

@@ -55,6 +55,12 @@ pub(crate) fn effect(driver: &str) -> Effect {
     }
 }
 
+/// Whether a driver turns LRO on and off without resetting its link or its queues
+/// (`netvsc_set_features`, `vmxnet3_set_features`).
+pub(crate) fn switches_lro_smoothly(driver: &str) -> bool {
+    matches!(driver, "hv_netvsc" | "vmxnet3")
+}
+
 /// The largest MTU with which XDP is attached at boot. A driver that has a program may refuse a
 /// larger one, which the host's network configuration sets afterwards.
 pub(crate) const MTU_MAX: u32 = 3_000;

@@ -16,10 +16,10 @@ use shoal_datapath::abi::{maps::STAGES, programs, tail_calls};
 use tracing::{debug, info};
 
 use crate::attach::clsact::{attach_clsact, clsact_handle, detach_clsact};
-use crate::attach::vlan;
+use crate::attach::offloads;
 use crate::attach::xdp::XdpLinks;
 use crate::bpf::pins::{Pins, split_pin_name};
-use crate::bpf::sys;
+use crate::bpf::sys::{self, Offload};
 use crate::bpf_maps::maps;
 use crate::error::{Error, LoadError};
 use crate::host::loopback::LOOPBACK;
@@ -164,6 +164,7 @@ impl Links {
     ) -> Result<Attached, LoadError> {
         let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
         let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
+        offloads::turn_lro_off(&self.pins, uplink);
         let (xdp, new_xdp) = match mode.filter(|_| !uplink.is_l3) {
             Some(mode) => self.xdp.attach(&self.ebpf, (mode, must), uplink)?,
             None => ("off", false),
@@ -308,7 +309,8 @@ fn classifier<'a>(
 /// Takes from an interface what no pin holds: our clsact filter, and what native XDP changed.
 pub(crate) fn release(pins: &Pins, interface: &Interface, handle: TcHandle) {
     detach_clsact(&interface.name, handle);
-    vlan::restore(pins, interface);
+    offloads::restore(pins, interface, Offload::RxVlan);
+    offloads::restore(pins, interface, Offload::Lro);
 }
 
 /// The program that a network's tasks need.

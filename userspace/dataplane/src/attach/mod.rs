@@ -3,8 +3,8 @@
 pub(crate) mod clsact;
 pub(crate) mod drivers;
 pub(crate) mod links;
+pub(crate) mod offloads;
 pub(crate) mod uplinks;
-pub(crate) mod vlan;
 pub(crate) mod xdp;
 pub(crate) mod xdp_boot;
 pub(crate) mod xdp_root;

@@ -24,6 +24,7 @@ use crate::bpf_maps::own_ports::{self, HostPorts};
 use crate::bpf_maps::tables::Settings;
 use crate::error::LoadError;
 use crate::floating::HostView;
+use crate::host::host_link::Routed;
 use crate::host::interfaces::{Choice, HostNetwork, choose, fits};
 use crate::host::loopback::LOOPBACK;
 use crate::host::net::{Interface, Net};
@@ -49,7 +50,7 @@ pub(crate) const OF_UPLINKS: u32 =
 pub(crate) struct Uplinks {
     /// Held while the host's interfaces are read and followed: the last to write has read
     /// last.
-    turn: tokio::sync::Mutex<()>,
+    turn: tokio::sync::Mutex<Routed>,
     options: Options,
     held: Mutex<UplinkState>,
 }
@@ -131,8 +132,7 @@ impl Uplinks {
     /// The data path has no interface, or its interface refuses its programs. The others are
     /// followed all the same.
     pub(crate) async fn follow(&self, net: &Net) -> Result<usize, LoadError> {
-        let _turn = self.turn.lock().await;
-        self.follow_in_turn(net).await
+        self.follow_in_turn(net, &mut *self.turn.lock().await).await
     }
 
     /// Whether the data path's interface is one without Ethernet headers, or was when last seen.
@@ -144,12 +144,13 @@ impl Uplinks {
         &self.options
     }
 
-    async fn follow_in_turn(&self, net: &Net) -> Result<usize, LoadError> {
+    async fn follow_in_turn(&self, net: &Net, routed: &mut Routed) -> Result<usize, LoadError> {
         let mut seen = HostNetwork::read(net, &self.options).await?;
         // A listing that changes while the kernel writes it may leave some out.
         if self.held.lock().misses_any(&seen) {
             seen = HostNetwork::read(net, &self.options).await?;
         }
+        routed.follow(net, &self.options, &seen).await;
         self.held.lock().follow(&self.options, &seen)
     }
 
@@ -157,13 +158,14 @@ impl Uplinks {
     /// not. From now on, new uplinks get theirs by themselves.
     pub(crate) async fn attach(&self, net: &Net) -> Result<usize, LoadError> {
         // First, or the task in the background would attach them and count them as its own.
-        let _turn = self.turn.lock().await;
+        let mut routed = self.turn.lock().await;
+        *routed = Routed::default();
         {
             let mut held = self.held.lock();
             held.may_attach = true;
             held.all.iter_mut().for_each(|uplink| uplink.xdp = None);
         }
-        self.follow_in_turn(net).await
+        self.follow_in_turn(net, &mut routed).await
     }
 
     /// Takes what the probe of [`ReplyMode::Auto`] has found.

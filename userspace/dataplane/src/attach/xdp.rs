@@ -12,11 +12,11 @@ use shoal_datapath::abi::programs;
 use tracing::{info, warn};
 
 use crate::attach::drivers::{Effect, advice, effect, obstacle_at_boot};
-use crate::attach::vlan;
+use crate::attach::offloads;
 use crate::attach::xdp_boot::FAILED;
 use crate::attach::xdp_root::{Cause, GENERIC, NATIVE, XdpRoot};
 use crate::bpf::pins::Pins;
-use crate::bpf::sys;
+use crate::bpf::sys::{self, Offload};
 use crate::error::{Error, LoadError, chain};
 use crate::host::net::Interface;
 use crate::options::XdpMode;
@@ -104,7 +104,7 @@ impl XdpLinks {
         match mode {
             XdpMode::Off => return Err("disabled".into()),
             XdpMode::Generic => {
-                vlan::restore(&self.pins, uplink);
+                offloads::restore(&self.pins, uplink, Offload::RxVlan);
                 let new = self.link(ebpf, GENERIC, uplink)?;
                 return Ok(("generic", new));
             }
@@ -135,7 +135,7 @@ impl XdpLinks {
         // First, since a driver without XDP may take the link down for the setting.
         let new = self.link(ebpf, NATIVE, uplink)?;
         if !self.untagged.contains(&uplink.index)
-            && let Err(error) = vlan::keep_tags(&self.pins, uplink)
+            && let Err(error) = offloads::turn_off(&self.pins, uplink, Offload::RxVlan)
         {
             if mode != XdpMode::Native {
                 return Err(format!("VLAN tags would be lost: {error}").into());
@@ -150,7 +150,7 @@ impl XdpLinks {
     fn take_off(&self, uplink: &Interface) -> Result<(), Error> {
         self.pins.remove_link_on(NATIVE, uplink.index)?;
         self.pins.remove_link_on(GENERIC, uplink.index)?;
-        vlan::restore(&self.pins, uplink);
+        offloads::restore(&self.pins, uplink, Offload::RxVlan);
         Ok(())
     }
 

@@ -13,10 +13,10 @@ use std::{fs, io};
 use tracing::{info, warn};
 
 use crate::attach::drivers::MTU_MAX;
-use crate::attach::vlan;
+use crate::attach::offloads;
 use crate::attach::xdp_root::{Cause, NATIVE, XdpRoot};
 use crate::bpf::pins::Pins;
-use crate::bpf::sys;
+use crate::bpf::sys::{self, Offload};
 use crate::error::{Error, LoadError, chain};
 use crate::host::net::{Interface, Net};
 
@@ -101,7 +101,9 @@ fn attach(pins: &Pins, nic: &Interface) -> Result<(), Cause> {
         return Err(format!("its MTU is above {MTU_MAX}").into());
     }
     XdpRoot::open(pins)?.attach(NATIVE, nic.index)?;
-    if let Err(error) = vlan::keep_tags(pins, nic).and_then(|()| pins.note(TRIAL)) {
+    if let Err(error) =
+        offloads::turn_off(pins, nic, Offload::RxVlan).and_then(|()| pins.note(TRIAL))
+    {
         pins.remove_link_on(NATIVE, nic.index)?;
         return Err(format!("VLAN tags would be lost: {error}").into());
     }

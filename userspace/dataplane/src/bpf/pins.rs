@@ -2,8 +2,8 @@
 //!
 //! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, `xdp-root/NAME`, and a directory for
 //! each setting of the host's that was changed, so that whoever unloads puts it back: see
-//! [`vlan`](crate::attach::vlan) and [`loopback`](crate::host::loopback). The maps of another
-//! release are put aside as `maps-old` until the first plan has filled the new ones: see
+//! [`offloads`](crate::attach::offloads) and [`loopback`](crate::host::loopback). The maps of
+//! another release are put aside as `maps-old` until the first plan has filled the new ones: see
 //! [`Pins::put_aside`].
 
 use std::fs;

@@ -361,8 +361,14 @@ struct EthtoolValue {
     data: u32,
 }
 
-/// `ETH_FLAG_RXVLAN`, known to `ethtool -k` as `rx-vlan-offload`.
-const RX_VLAN: u32 = 1 << 8;
+/// A NIC's offload, as its `ETH_FLAG`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Offload {
+    /// It takes VLAN tags out of the frames that it receives: `rx-vlan-offload`.
+    RxVlan = 1 << 8,
+    /// It coalesces TCP segments: `large-receive-offload`.
+    Lro = 1 << 15,
+}
 
 fn ethtool_flags(interface: &str) -> io::Result<u32> {
     const GET_FLAGS: u32 = 0x25;
@@ -372,16 +378,17 @@ fn ethtool_flags(interface: &str) -> io::Result<u32> {
     Ok(flags.data)
 }
 
-/// Whether an interface takes VLAN tags out of the frames that it receives.
-pub(crate) fn takes_vlan_tags_off(interface: &str) -> io::Result<bool> {
-    Ok(ethtool_flags(interface)? & RX_VLAN != 0)
+/// Whether an offload is on.
+pub(crate) fn has_offload(interface: &str, offload: Offload) -> io::Result<bool> {
+    Ok(ethtool_flags(interface)? & offload as u32 != 0)
 }
 
-/// Has an interface do so, or not.
-pub(crate) fn take_vlan_tags_off(interface: &str, on: bool) -> io::Result<()> {
+/// Turns it on or off.
+pub(crate) fn set_offload(interface: &str, offload: Offload, on: bool) -> io::Result<()> {
     const SET_FLAGS: u32 = 0x26;
-    let others = ethtool_flags(interface)? & !RX_VLAN;
-    let mut flags = EthtoolValue { cmd: SET_FLAGS, data: others | if on { RX_VLAN } else { 0 } };
+    let (all, flag) = (ethtool_flags(interface)?, offload as u32);
+    let mut flags =
+        EthtoolValue { cmd: SET_FLAGS, data: if on { all | flag } else { all & !flag } };
     // SAFETY: the command reads an `ethtool_value`, which this is.
     unsafe { ethtool(interface, &mut flags) }
 }

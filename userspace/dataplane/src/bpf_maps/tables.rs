@@ -17,7 +17,7 @@ use shoal_datapath::abi::{
     Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer, PeerKey, RING_SIZE, SERVES, Slot, TaskKey, maps,
     ring_key,
 };
-use shoal_datapath::lb::search_budget::session_budget;
+use shoal_datapath::lb::search_budget::Purpose;
 use shoal_routing::Plan;
 use shoal_routing::encryption::Encryption;
 use shoal_routing::lower::ProbeResponses;
@@ -192,7 +192,7 @@ impl Tables {
             self.services.provide(service)?;
             self.search_pins.provide()?;
             // Sessions that this ring moves must not pay for the searches after the last change.
-            let renewed = self.search_budgets.set(session_budget(service), 0, 0);
+            let renewed = self.search_budgets.set(Purpose::Session.budget(service), 0, 0);
             renewed.map_err(failed(maps::SEARCH_BUDGETS))?;
         }
         let (small, big): (Vec<_>, Vec<_>) =

@@ -2,9 +2,9 @@
 //!
 //! The kernel drops what arrives on the loopback with the host's own address as its source, or that
 //! of the loopback, if it has not sent it itself: such a packet from a wire would be a lie. A
-//! task's answer to a client on this host, and a task's question to its host, come in just so. Two
-//! settings allow it, on this interface alone, which no wire leads to. Directories beside the pins
-//! note what was changed.
+//! task's answer to a client on this host, and its request to a published port, come in just so.
+//! Two settings allow it, on this interface alone, which no wire leads to. Directories beside the
+//! pins note what was changed.
 
 use std::fs;
 use std::io;

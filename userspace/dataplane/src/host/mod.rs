@@ -2,6 +2,7 @@
 
 pub(crate) mod forwarding;
 pub(crate) mod host_checks;
+pub(crate) mod host_link;
 pub(crate) mod interfaces;
 pub(crate) mod local_routes;
 pub(crate) mod loopback;

@@ -12,7 +12,10 @@ use crate::common::cluster::{
 };
 use crate::common::{BlockOn as _, Host, TASK_PORT, load, task};
 use shoal_datapath::abi::SNAT_MAX;
+use shoal_datapath::nat::host_link::source;
+use shoal_datapath::wire::ip::{V4, V6};
 use shoal_dataplane::{TcMode, XdpMode, unload};
+use shoal_routing::keys::address_bytes;
 
 /// The host's own address by both versions of IP.
 const LOCALHOST: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
@@ -111,9 +114,11 @@ fn a_task_reaches_its_host_and_the_ports_that_it_publishes() {
         serve(&cluster.hosts[usize::from(task.node) - 1].ns, "host".into());
         for own in both(task.node) {
             let host = SocketAddr::from((own, TASK_PORT));
+            let source = if own.is_ipv4() { source::<V4> } else { source::<V6> };
+            let seen = Ipv6Addr::from(source(&address_bytes(own))).to_canonical();
             ns.run(|| {
-                assert_eq!(bulk_at(host), format!("host {own}"));
-                assert_eq!(ask_udp_at(host, 1), format!("host {own}"));
+                assert_eq!(bulk_at(host), format!("host {seen}"));
+                assert_eq!(ask_udp_at(host, 1), format!("host {seen}"));
                 bulk(own);
             });
             cluster.both_answer_at(ns, own, own);

@@ -1,8 +1,8 @@
 //! This node stores offers, restores tagged segments, and bounces those that it does not know.
 
 use shoal_datapath::abi::{
-    ACCEPTS_ONLY_ENCRYPTED, Mac, NO_PREVIOUS_OWNERS, PROBE_TAGS, PathField, RETURN_BY_XDP,
-    SENDS_ENCRYPTED, TAG_FORWARD, TAG_OFFER, VNI_INGRESS, VNI_RETURN,
+    ACCEPTS_ONLY_ENCRYPTED, Mac, NO_PREVIOUS_OWNERS, PROBE_BOUNCE, PROBE_TAGS, PathField,
+    RETURN_BY_XDP, SENDS_ENCRYPTED, TAG_FORWARD, TAG_OFFER, VNI_INGRESS, VNI_RETURN,
 };
 use shoal_datapath::bypass::{receiver, segment::WINDOW};
 use shoal_datapath::wire::protocol::{ACK, FIN, SYN};
@@ -22,8 +22,15 @@ fn used_from(mac: Mac) -> u64 {
 pub(super) fn cases(underlay: Underlay) -> Vec<Case> {
     let inner =
         underlay.segment((CLIENT, 40_000), (THERE, 9090)).between(TASK_MAC, NO_PREVIOUS_OWNERS);
-    [offers(underlay, &inner), segments(underlay, &inner), by_xdp(underlay), probes(underlay)]
-        .concat()
+    let coalesced = vec![coalesced(underlay, &inner)];
+    [
+        offers(underlay, &inner),
+        segments(underlay, &inner),
+        coalesced,
+        by_xdp(underlay),
+        probes(underlay),
+    ]
+    .concat()
 }
 
 fn offers(underlay: Underlay, inner: &Packet) -> Vec<Case> {
@@ -173,8 +180,24 @@ fn by_xdp(underlay: Underlay) -> Vec<Case> {
     left.map(|it| it.is(Verdict::PASS, Reason::XdpForeign)).into_iter().chain([returned]).collect()
 }
 
+fn coalesced(underlay: Underlay, inner: &Packet) -> Case {
+    let entry = Entry::of(inner, VNI_INGRESS, 2);
+    let (tag, index) = (entry.context.tag(), receiver::index(2, entry.context.tag()));
+    let name = "of segments that LRO has coalesced, only the header is bounced";
+    let header = underlay.tagged([HERE, THERE], tag).payload(&[]).tcp_with(ACK, tag, VXLAN_PORT);
+    underlay
+        .case(Hook::IngressTc, name, &underlay.tagged([THERE, HERE], tag | TAG_FORWARD))
+        .of_segments(0)
+        .with_tag(index, entry)
+        .when(|world| world.nodes.values_mut().for_each(|it| it.mtu = 40))
+        .is(Verdict::redirect(INTERFACE), Reason::BypassBounced)
+        .becomes(&header.numbers(SEQUENCE, ACKNOWLEDGED).id(0).service(0))
+        .leaves_tag(index, Entry { state: used_from(THERE_MAC), ..entry })
+        .leaves_path(PathField::Coalesced, NOW + 3_600)
+}
+
 fn probes(underlay: Underlay) -> Vec<Case> {
-    let tag = PROBE_TAGS.start;
+    let (tag, bounce) = (PROBE_TAGS.start, PROBE_TAGS.start + PROBE_BOUNCE);
     let arrives =
         |name, port| underlay.case(Hook::IngressTc, name, &underlay.tagged([THERE, HERE], port));
     let consumed = |name, port| arrives(name, port).is(Verdict::CONSUME, Reason::BypassProbe);
@@ -182,10 +205,13 @@ fn probes(underlay: Underlay) -> Vec<Case> {
     vec![
         arrives("a bypass probe is bounced whole", tag | TAG_FORWARD)
             .is(Verdict::redirect(INTERFACE), Reason::BypassProbe)
-            .becomes(&underlay.tagged([HERE, THERE], tag)),
-        consumed("its bounce is noted", tag).leaves_path(PathField::Probe, SEQUENCE),
+            .becomes(&underlay.tagged([HERE, THERE], bounce)),
+        consumed("its bounce is noted", bounce).leaves_path(PathField::Probe, SEQUENCE),
+        consumed("but not that of a node with other tags", tag),
+        consumed("a bypass probe is not bounced after coalesced segments", tag | TAG_FORWARD)
+            .when(|world| world.bypass.paths.extend([(PathField::Coalesced.of(2), NOW + 1)])),
         consumed("a bypass probe on another interface is not bounced", tag | TAG_FORWARD)
             .when(elsewhere),
-        consumed("nor is its bounce noted there", tag).when(elsewhere),
+        consumed("nor is its bounce noted there", bounce).when(elsewhere),
     ]
 }

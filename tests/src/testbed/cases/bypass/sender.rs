@@ -5,6 +5,7 @@ use shoal_datapath::abi::{
     TAG_HINTS_MAX, TAG_OFFER, VNI_INGRESS, VNI_RETURN,
 };
 use shoal_datapath::bypass::segment::WINDOW;
+use shoal_datapath::bypass::sender;
 use shoal_datapath::wire::protocol::{ACK, Protocol, RST};
 use shoal_datapath::{Reason, Verdict, hash};
 
@@ -52,7 +53,7 @@ impl Upload {
     }
 
     fn with(&self, name: &'static str, entry: Entry) -> Case {
-        self.arrives(name, &self.inner).with_tag(self.tag.into(), entry)
+        self.arrives(name, &self.inner).with_tag(sender::index(2, self.tag), entry)
     }
 
     /// The entry after the segment.
@@ -66,8 +67,9 @@ impl Upload {
 
     fn offers(&self) -> Vec<Case> {
         let offer = self.inner.clone().between(REMOTE_MAC, [2 | TAG_OFFER, 0, 0, 0, 0, 0]);
-        let offers =
-            |case, after| tunneled(case).becomes(&offer).leaves_tag(self.tag.into(), after);
+        let offers = |case, after| {
+            tunneled(case).becomes(&offer).leaves_tag(sender::index(2, self.tag), after)
+        };
         let (first, used) = (self.after(sent(3, 0)), self.in_use());
         let anew = |name, entry| offers(self.with(name, entry), first);
         let other = |idle_ms| Entry { idle_ms, ..Entry::of(&self.inner, VNI_INGRESS, 3) };
@@ -101,12 +103,12 @@ impl Upload {
                 .is(Verdict::redirect(INTERFACE), Reason::TcForwarded)
                 .counts(Reason::BypassSent)
                 .becomes(&self.underlay.tagged([HERE, THERE], self.tag | TAG_FORWARD))
-                .leaves_tag(self.tag.into(), self.after(state))
+                .leaves_tag(sender::index(2, self.tag), self.after(state))
         };
         let stalls = |name, segments| {
             tunneled(self.with(name, self.after(sent(segments, 150))))
                 .counts(Reason::BypassStalled)
-                .leaves_tag(self.tag.into(), self.after(backoff(10_000)))
+                .leaves_tag(sender::index(2, self.tag), self.after(backoff(10_000)))
                 .leaves_path(PathField::Stalled, 1)
         };
         let single = |name| self.with(name, self.in_use()).of_segments(0);
@@ -138,7 +140,9 @@ impl Upload {
             unless(name, &|world| world.bypass.paths.extend([(field.of(2), value)]))
         };
         let other = |name, packet: Packet| {
-            tunneled(self.arrives(name, &packet).with_tag(self.tag.into(), self.in_use()))
+            tunneled(
+                self.arrives(name, &packet).with_tag(sender::index(2, self.tag), self.in_use()),
+            )
         };
         let family = if self.underlay == Underlay::Ipv4 { Underlay::Ipv6 } else { Underlay::Ipv4 };
         vec![
@@ -169,14 +173,15 @@ impl Upload {
     fn bounces(&self) -> Vec<Case> {
         let (underlay, used) = (self.underlay, self.in_use());
         let arrives = |name, packet: &Packet, entry| {
-            underlay.case(Hook::IngressTc, name, packet).with_tag(self.tag.into(), entry)
+            underlay.case(Hook::IngressTc, name, packet).with_tag(sender::index(2, self.tag), entry)
         };
         let bounce = underlay.tagged([THERE, HERE], self.tag);
         let restored = |case: Case| {
             case.becomes(&self.inner)
                 .leaves_path(PathField::Failed, 1)
-                .leaves_tag(self.tag.into(), Entry { state: backoff(1_000), ..used })
+                .leaves_tag(sender::index(2, self.tag), Entry { state: backoff(1_000), ..used })
         };
+        let header = bounce.clone().payload(&[]);
         let unknown =
             |name, entry| arrives(name, &bounce, entry).is(Verdict::DROP, Reason::BypassUnknown);
         let (kind, code) = if underlay == Underlay::Ipv4 { (3, 4) } else { (2, 0) };
@@ -195,6 +200,9 @@ impl Upload {
             restored(arrives("a bounced segment is sent again in VXLAN", &bounce, used))
                 .is(Verdict::redirect(VXLAN), Reason::BypassResent)
                 .leaves_through(VNI_INGRESS, THERE),
+            restored(arrives("a bounced header starts the backoff", &header, used))
+                .is(Verdict::DROP, Reason::BypassCoalesced)
+                .becomes(&header),
             restored(encrypting).is(Verdict::DROP, Reason::WireguardMissing),
             unknown(
                 "a bounce of another node's tag is dropped",
@@ -229,12 +237,12 @@ fn of_tasks(underlay: Underlay) -> Vec<Case> {
         let entry = Entry { state: sent(20, 0), ..Entry::of(&inner, vni, 2) };
         let tag = entry.context.tag();
         case.when(|world| world.bypass.hints.extend([((0x9c40 ^ port) % TAG_HINTS_MAX, HINT)]))
-            .with_tag(tag.into(), entry)
+            .with_tag(sender::index(2, tag), entry)
             .is(Verdict::redirect(INTERFACE), reason)
             .counts(Reason::BypassSent)
             .becomes(&underlay.tagged([HERE, THERE], tag | TAG_FORWARD))
             .leaves_tag(
-                tag.into(),
+                sender::index(2, tag),
                 Entry { numbers: [END, ACKNOWLEDGED], state: sent(23, 0), ..entry },
             )
     };

@@ -14,8 +14,11 @@ use shoal_datapath::{Reason, Side, Verdict};
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 50);
-/// The node's only spare port.
-const PORT: u16 = 2_000;
+/// The node's only spare port. It is in the share of each client.
+const PORT: u16 = 2_010;
+
+/// ICMP's "port unreachable", by IPv4 and by IPv6.
+const REFUSED: [(u8, u8, u32); 2] = [(3, 3, 0), (1, 4, 0)];
 
 /// Whether client and server have IPv6, and the flow's protocol.
 #[derive(Clone, Copy)]
@@ -136,6 +139,11 @@ impl Setup {
         let (flow, source) = (self.flow().0, bytes(self.far(HERE)));
         let (uplink, mtu) = if self.at == HERE { (0, 1 << 16) } else { (UPLINK, 1_500) };
         Binding { flow, source, uplink, mtu, routed: NOW, seen: NOW, phase, ..<_>::default() }
+    }
+
+    /// The binding that a client's datagram opens.
+    fn asked(self) -> Binding {
+        Binding { sequence: 1, ..self.binding(Binding::NEW) }
     }
 
     /// The binding that a client's ACK opens.

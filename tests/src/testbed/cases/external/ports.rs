@@ -6,6 +6,9 @@ use shoal_datapath::wire::protocol::{ACK, RST};
 use super::*;
 use crate::testbed::external::CAPACITY;
 
+/// A port that is not in the share of `CLIENT`, by IPv4 and by IPv6.
+const DENIED_PORTS: [u16; 2] = [2_002, 2_007];
+
 pub(super) fn cases(tcp: Setup) -> Vec<Case> {
     let udp = tcp.udp();
     let other = |setup: Setup, phase, idle: u32| {
@@ -48,7 +51,12 @@ pub(super) fn cases(tcp: Setup) -> Vec<Case> {
                 .put(SnatKey { port, remote_port: 1, ..tcp.key() }, Binding { flow, ..open(0) });
         }
     });
-    let query = |name, idle| udp.case(name, &udp.request(0), Some(other(udp, Binding::NEW, idle)));
+    let held = |name, holder| udp.case(name, &udp.request(0), Some(holder));
+    let keeps = |case| udp.rejects(case, &udp.request(0), Reason::ExternalNoPort, REFUSED);
+    let yields = |case| udp.sends(case, &udp.sent(0), udp.asked());
+    let answered = |idle| other(udp, Binding::ANSWERED, idle);
+    let not_dns = Binding { flow: FlowKey { task_port: 7, ..answered(0).flow }, ..answered(29) };
+    let denied = if tcp.client6 { DENIED_PORTS[1] } else { DENIED_PORTS[0] };
     vec![
         refused(case("an idle connection keeps its port for two hours", Some(open(7_200)))),
         gets(case("and no longer", Some(open(7_500)))),
@@ -67,12 +75,16 @@ pub(super) fn cases(tcp: Setup) -> Vec<Case> {
         ),
         gets(former),
         gets(full).marks(Mark::Snat, PORT + 1),
-        udp.rejects(
-            query("a datagram keeps its port", 1),
-            &udp.request(0),
-            Reason::ExternalNoPort,
-            [(3, 3, 0), (1, 4, 0)],
+        refused(
+            case("a client is denied an eighth of the ports", None)
+                .when(|world| world.config.spare_ports = [denied, 1]),
         ),
-        udp.sends(query("for two seconds", 2), &udp.sent(0), udp.binding(Binding::NEW)),
+        keeps(held("a datagram keeps its port", other(udp, Binding::NEW, 29))),
+        yields(held("until no response can be due", other(udp, Binding::NEW, 30))),
+        keeps(held("so does a session", other(udp, Binding::CONFIRMED, 29))),
+        keeps(held("and a request that may have several responses", not_dns)),
+        keeps(held("and one of two DNS queries", Binding { sequence: 1, ..answered(29) })),
+        keeps(held("an answered DNS query keeps it", answered(1))),
+        yields(held("for two seconds", answered(2))),
     ]
 }

@@ -68,6 +68,13 @@ fn segments(tcp: Setup) -> Vec<Case> {
             udp.binding(Binding::ANSWERED),
             udp.binding(Binding::CONFIRMED),
         ),
+        step(
+            "one before it is counted",
+            udp,
+            0,
+            udp.asked(),
+            Binding { sequence: 2, ..udp.asked() },
+        ),
     ]
 }
 

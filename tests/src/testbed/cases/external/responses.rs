@@ -1,6 +1,6 @@
 //! From the server to the client.
 
-use shoal_datapath::abi::{CLOSED, FINISHED, VNI_RETURN};
+use shoal_datapath::abi::{CLOSED, FINISHED, Published, SnatEntry, VNI_RETURN};
 use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN};
 
 use super::super::error_about;
@@ -117,6 +117,24 @@ fn other_clients(tcp: Setup) -> Vec<Case> {
         case.expected.services.clear();
         Case { hook: Hook::OverlayTc, ..case }
     };
+    let new = |name| {
+        let request = tcp.packet([asker, vip], ACK).between(GATEWAY_MAC, ASKER_MAC);
+        let case = tcp.case(name, &request, None).when(|world| world.flows.extend([(key, flow)]));
+        Case { hook: Hook::OverlayTc, ..case }
+    };
+    let target = new("a task gets a binding for a target port").when(|world| {
+        let port = SnatEntry::owner(LOCAL_PEER_MAC, key.task_port);
+        world.published.insert(port, Published::default());
+    });
+    let sent = tcp.sent(ACK).between(LOCAL_PEER_MAC, LOCAL_PEER_MAC);
+    let mut target = tcp.sends(target, &sent, Binding { flow: key, ..tcp.resumed() });
+    target.expected.services.clear();
+    // The stage `reject` resets only a SYN for this reason.
+    let forbidden =
+        new("but none for any other").is(Verdict::DROP, Reason::ExternalForbidden).becomes(
+            &tcp.packet([asker, (tcp.near(LOCAL_PEER), 90)], ACK)
+                .between(LOCAL_PEER_MAC, LOCAL_PEER_MAC),
+        );
     let answered = of_task("a task gets the response from the virtual IP", &tcp.response(ACK));
     let answered = tcp.returns(
         answered,
@@ -126,6 +144,8 @@ fn other_clients(tcp: Setup) -> Vec<Case> {
     vec![
         instead(remote, Verdict::redirect(VXLAN), Reason::TaskTunneled),
         ask("a task reaches the server by the virtual IP", vip).serves(LOCAL_RING),
+        target.serves(LOCAL_RING),
+        forbidden.serves(LOCAL_RING),
         ask("and by a forwarder's own address", (tcp.near(LOCAL_PEER), 90)),
         instead(answered, Verdict::peer(INTERFACE), Reason::TaskDelivered),
     ]

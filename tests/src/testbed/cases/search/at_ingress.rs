@@ -14,6 +14,7 @@ const NONE: Cache = Cache {
     note: None,
     removed_note: None,
     debts: [None; 3],
+    others_debt: 0,
     deferred: None,
     unanswered: None,
     is_marked: false,
@@ -103,6 +104,7 @@ fn budgets() -> Vec<Case> {
         SEGMENT.caches(SEGMENT.missed(name).is(Verdict::DROP, Reason::SearchLimited), before, after)
     };
     let again = SEGMENT.missed("its retransmission gets the reserve").when(hinted());
+    let crowded = |deferred| Cache { deferred, others_debt: SECOND_US, ..NONE };
     let vain = spent(1, Some(false));
     let client = OPENING.missed("above its budget, a client gets one query").when(hinted());
     let no_clients = owing(1, 2 * SECOND_US);
@@ -112,6 +114,13 @@ fn budgets() -> Vec<Case> {
             SEGMENT.begins(again, 0),
             spent(1, Some(true)),
             asked(3, Cache { deferred: Some(true), ..owing(0, SECOND_US + PRICE) }),
+        ),
+        limited("so is one above the budget of all services", crowded(None), crowded(Some(true))),
+        SEGMENT.caches(
+            SEGMENT
+                .begins(SEGMENT.missed("which one other service does not spend").when(hinted()), 0),
+            Cache { others_debt: SECOND_US / 2, ..NONE },
+            asked(3, Cache { others_debt: SECOND_US / 2, ..owing(0, PRICE) }),
         ),
         limited("the reserve has an end", spent(2, Some(true)), spent(2, Some(true))),
         limited("a stray segment gets none by repeating itself", vain, vain),

@@ -53,7 +53,8 @@ fn searches() -> Vec<Case> {
         let case =
             rejected(started(case(Hook::IngressTc, name, &packet)), (&packet, FROM_CLIENT), mtu);
         // No query counts as unanswered.
-        let paid = Cache { debts: [Some(20 * u64::from(COST)), None, None], ..Cache::default() };
+        let price = 20 * u64::from(COST) * (1 + u64::try_from(length).expect("it fits") / 256);
+        let paid = Cache { debts: [Some(price), None, None], ..Cache::default() };
         SEGMENT.caches(case, Cache::default(), paid)
     };
     let (fitting, big) = (DATAGRAM.sized(missed, MTU), DATAGRAM.sized(missed, MTU + 1));

@@ -47,7 +47,7 @@ fn tasks_and_hosts_reach_the_backends_of_a_stack_also_one_on_a_node() {
         await_served_by(&cluster, &task.host, &all);
     }
     let refusal = refused(&cluster, "service create --network app_default --backend 10.88.0.2");
-    assert!(refusal.contains("add the server's port"), "{refusal}");
+    assert!(refusal.contains("write it as IP:PORT"), "{refusal}");
     let metrics = shoal(&cluster, "metrics");
     let value = |name: &str| {
         let lines = metrics.lines().filter(|it| it.starts_with(name) && it.contains("app_old"));
