@@ -49,7 +49,7 @@ fn filters_apply_to_ports_on_the_host_network() {
 #[test]
 fn both_clients_refuse_a_restriction_that_would_not_hold() {
     needs_root!();
-    let cluster = Cluster::up_with("rh", 1, 0);
+    let cluster = Cluster::up_with("jr", 1, 0);
     let script = r#"for client in shoal docker; do
             create() { $client service create -d --no-resolve-image --replicas 0 --name web "$@" x; }
             list=allow-from=10.99.0.0/16
