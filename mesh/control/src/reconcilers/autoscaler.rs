@@ -42,6 +42,8 @@ const DOUBLING_TIME: Duration = Duration::from_secs(60);
 const WARM_UP: Duration = Duration::from_secs(30);
 /// A task with less than this fraction of the mean of open connections is idle.
 const IDLE_BELOW: f64 = 0.25;
+/// Tasks use about the same CPU if they differ by this factor and so many cores at most.
+const ALIKE_CPU: (f64, f64) = (1.5, 0.01);
 /// Slots that one decision names.
 const IDLE_SLOTS_MAX: u16 = 1_000;
 
@@ -203,7 +205,7 @@ impl Scaled {
             from: replicas,
             to,
             reason: reason(),
-            idle_slots: self.idle_slots(&tasks, replicas.saturating_sub(to)),
+            idle_slots: self.idle_slots(policy, tasks, replicas.saturating_sub(to)),
         })
     }
 
@@ -219,18 +221,41 @@ impl Scaled {
     }
 
     /// So many slots to remove, idle ones first. None if all tasks are alike.
-    fn idle_slots(&self, tasks: &[&Task], count: u64) -> Vec<u64> {
-        let open = |task: &Task| {
-            let load = self.loads.get(&Id::of(&task.id));
-            load.map_or(0.0, |load| load.sum.open / f64::from(load.reports))
-        };
-        let total: f64 = tasks.iter().map(|task| open(task)).sum();
-        let is_idle = |task: &Task| open(task) < IDLE_BELOW * total / tasks.len() as f64;
-        if total < 1.0 || !tasks.iter().any(|task| is_idle(task)) {
-            return Vec::new();
+    fn idle_slots(&self, policy: &Autoscale, mut tasks: Vec<&Task>, count: u64) -> Vec<u64> {
+        let count = usize::from(u16::try_from(count).unwrap_or(u16::MAX).min(IDLE_SLOTS_MAX));
+        let mut slots = Vec::new();
+        while slots.len() < count && !tasks.is_empty() {
+            let idlest = self.idlest(policy, &tasks);
+            if slots.is_empty() && idlest.len() == tasks.len() {
+                break;
+            }
+            let order = idle_first(&tasks, |task| idlest.contains(task.id.as_str()));
+            let next = Vec::from_iter(order.take(idlest.len().min(count - slots.len())));
+            tasks.retain(|task| !next.contains(&task.slot));
+            slots.extend(next);
         }
-        let count = u16::try_from(count).unwrap_or(u16::MAX).min(IDLE_SLOTS_MAX);
-        idle_first(tasks, is_idle).take(count.into()).collect()
+        slots
+    }
+
+    /// The ids of the tasks with few connections, or of all if there is none. If the policy scales
+    /// on CPU, only those of them that use the least. At least one.
+    fn idlest<'t>(&self, policy: &Autoscale, tasks: &[&'t Task]) -> BTreeSet<&'t str> {
+        let mean = |task: &Task, figure: fn(&Usage) -> f64| {
+            let load = self.loads.get(&Id::of(&task.id));
+            load.map_or(0.0, |load| figure(&load.sum) / f64::from(load.reports))
+        };
+        let (open, cpu) = (|task| mean(task, |it| it.open), |task| mean(task, |it| it.cpu));
+        let total: f64 = tasks.iter().map(|task| open(task)).sum();
+        let mut idle = tasks.to_vec();
+        idle.retain(|task| total >= 1.0 && open(task) < IDLE_BELOW * total / tasks.len() as f64);
+        if idle.is_empty() {
+            idle = tasks.to_vec();
+        }
+        if policy.targets.iter().any(|target| target.signal() == ScaleSignal::Cpu) {
+            let least = idle.iter().map(|task| cpu(task)).fold(f64::INFINITY, f64::min);
+            idle.retain(|task| cpu(task) <= ALIKE_CPU.0 * least + ALIKE_CPU.1);
+        }
+        idle.into_iter().map(|task| task.id.as_str()).collect()
     }
 
     /// * `pending` - tasks that have no node, and so are known to carry nothing.

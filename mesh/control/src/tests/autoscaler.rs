@@ -211,15 +211,39 @@ fn a_scale_down_keeps_the_tasks_that_have_connections() {
     assert_eq!(slots, [3, 4]);
 }
 
+/// `web` with so many replicas of one core each, which scales on CPU.
+fn scaled_on_cpu(replicas: u64) -> Bed {
+    let mut spec = Scaled::new(0, 0.0).bed.service("web").spec.unwrap();
+    spec.replicas = replicas;
+    spec.autoscale.as_mut().unwrap().targets = autoscale::targets("cpu=50%").unwrap();
+    let resources = spec.task.get_or_insert_default().resources.get_or_insert_default();
+    resources.limits.get_or_insert_default().nano_cpus = 1_000_000_000;
+    let mut web = Bed::upgraded(3);
+    web.create(spec).unwrap();
+    web
+}
+
+#[test]
+fn a_scale_down_by_cpu_keeps_the_tasks_that_work_most() {
+    for (cpu, kept) in [
+        ([0.0, 0.0, 0.05, 0.05], &[3, 4][..]),
+        ([0.4, 0.0, 0.05, 0.4], &[1, 4]),
+        ([0.0, 0.1, 0.3, 0.8], &[2, 3, 4]),
+        ([0.02, 0.1, 0.02, 0.8], &[2, 4]),
+    ] {
+        let mut web = scaled_on_cpu(4);
+        let usage = |slot| Usage { cpu: cpu[usize::try_from(slot).unwrap() - 1], ..<_>::default() };
+        report_for(&mut web, 7 * MINUTE, usage);
+        let mut slots = Vec::from_iter(web.live("web").iter().map(|task| task.slot));
+        slots.sort_unstable();
+        assert_eq!(slots, kept, "{cpu:?}");
+    }
+}
+
 #[test]
 fn tasks_that_fail_within_their_warm_up_count_only_if_they_had_clients() {
     for (accepted, grows) in [(10.0, true), (0.0, false)] {
-        let mut edited = Scaled::new(0, 0.0).bed.service("web").spec.unwrap();
-        edited.autoscale.as_mut().unwrap().targets = autoscale::targets("cpu=50%").unwrap();
-        let resources = edited.task.get_or_insert_default().resources.get_or_insert_default();
-        resources.limits.get_or_insert_default().nano_cpus = 1_000_000_000;
-        let mut web = Bed::upgraded(3);
-        web.create(edited).unwrap();
+        let mut web = scaled_on_cpu(2);
         for _ in 0..3 {
             report_for(&mut web, 20, |_| Usage { cpu: 1.0, accepted, ..Usage::default() });
             web.live("web").iter().for_each(|task| web.report(task, TaskState::Failed));
