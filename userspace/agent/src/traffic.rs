@@ -4,6 +4,7 @@ mod findings;
 mod listeners;
 mod outliers;
 mod ready_check;
+mod syn_probe;
 
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::findings::Findings;
+use super::syn_probe::SynProbe;
 use crate::host::netns;
 
 /// The longest interval until the first result, so that a long one does not delay a task's start.
@@ -40,6 +41,13 @@ pub(super) struct ReadyCheck {
     netns: Option<OwnedFd>,
 }
 
+/// What one attempt needs.
+enum Sockets {
+    Tcp(SynProbe),
+    /// With the path.
+    Http(TcpSocket, String),
+}
+
 impl ReadyCheck {
     pub(super) fn of(task: &Task, address: IpAddr, netns: Option<OwnedFd>) -> Option<Self> {
         let options = task.readiness()?.clone();
@@ -55,15 +63,15 @@ impl ReadyCheck {
         let (mut streak, mut told_at) = ((true, 0_u32), Instant::now());
         loop {
             let began = Instant::now();
-            match self.socket() {
+            match self.sockets() {
                 // The host has no IPv6.
                 Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
                     tell(&findings, Some(format!("not ready: {error}")), Duration::ZERO);
                 }
                 // That says nothing about the task.
                 Err(error) => tracing::debug!(%error, "cannot open a socket for a readiness check"),
-                Ok(socket) => {
-                    let failure = self.attempt(socket).await.err();
+                Ok(sockets) => {
+                    let failure = self.attempt(sockets).await.err();
                     let passes = failure.is_none();
                     streak =
                         (passes, if streak.0 == passes { streak.1.saturating_add(1) } else { 1 });
@@ -80,11 +88,17 @@ impl ReadyCheck {
         }
     }
 
-    fn socket(&self) -> io::Result<TcpSocket> {
+    fn sockets(&self) -> io::Result<Sockets> {
+        let open = || match &self.probe {
+            Probe::Tcp(_) => SynProbe::open(self.target).map(Sockets::Tcp),
+            Probe::Http(_, path) => {
+                let new = if self.target.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+                Ok(Sockets::Http(new()?, path.clone()))
+            }
+        };
         match &self.netns {
-            Some(netns) => netns::inside(netns, TcpSocket::new_v4),
-            None if self.target.is_ipv4() => TcpSocket::new_v4(),
-            None => TcpSocket::new_v6(),
+            Some(netns) => netns::inside(netns, open),
+            None => open(),
         }
     }
 
@@ -96,25 +110,29 @@ impl ReadyCheck {
         }
     }
 
-    async fn attempt(&self, socket: TcpSocket) -> Result<(), String> {
+    async fn attempt(&self, sockets: Sockets) -> Result<(), String> {
         let (limit, mut status) = (self.options.timeout(), None);
-        let exchange = async {
-            let stream = socket.connect(self.target).await?;
-            // A connection to a free port may get that very port, and meet itself.
-            if stream.local_addr()? == self.target {
-                return Err(io::ErrorKind::ConnectionRefused.into());
-            }
-            match &self.probe {
-                Probe::Tcp(_) => Ok(()),
-                Probe::Http(_, path) => get(stream, self.host(), path, &mut status).await,
+        let deadline = Instant::now() + limit;
+        let is_in_time = match sockets {
+            Sockets::Tcp(probe) => probe.run(deadline).await,
+            Sockets::Http(socket, path) => {
+                let exchange = async {
+                    let stream = socket.connect(self.target).await?;
+                    // A connection to a free port may get that very port, and meet itself.
+                    if stream.local_addr()? == self.target {
+                        return Err(io::ErrorKind::ConnectionRefused.into());
+                    }
+                    get(stream, self.host(), &path, &mut status).await.map(|()| true)
+                };
+                timeout_at(deadline, exchange).await.unwrap_or(Ok(false))
             }
         };
-        let why = match (timeout_at(Instant::now() + limit, exchange).await, status) {
-            (_, Some(200..400)) | (Ok(Ok(())), None) => return Ok(()),
+        let why = match (is_in_time, status) {
+            (_, Some(200..400)) | (Ok(true), None) => return Ok(()),
             (_, Some(status)) => format!("status {status}"),
-            (Ok(Err(error)), None) if error.raw_os_error().is_some() => error.kind().to_string(),
-            (Ok(Err(error)), None) => error.to_string(),
-            (Err(_), None) => format!("timeout after {limit:?}"),
+            (Err(error), None) if error.raw_os_error().is_some() => error.kind().to_string(),
+            (Err(error), None) => error.to_string(),
+            (Ok(false), None) => format!("timeout after {limit:?}"),
         };
         Err(format!("not ready: {why} (--ready {})", self.probe))
     }
