@@ -39,14 +39,14 @@ impl Fault {
         let (waiting, served) = (u64::from(queue.waiting), tallies[0].served);
         // A quarter of the window's connections is a wait of half a second.
         let is_long = waiting >= 2 && waiting * 4 >= served.into();
-        let overflows = queue.waiting > queue.backlog && tallies[0].failed >= served / 10;
+        let overflows = queue.is_full() && tallies[0].failed >= served / 10;
         let piles_up = |before: u32| overflows || is_long && waiting * 8 >= u64::from(before) * 7;
         if history.standing_queue(evidence.standing).is_some_and(piles_up) {
             return Some(Self::Backlog(queue, served));
         }
         let fails = |tally: &Tally| tally.failed >= tally.served.max(evidence.failures);
         let window = tallies.iter().position(fails);
-        let failures = window.filter(|_| history.last_outcome().failure_ratio() >= 0.25);
+        let failures = window.filter(|_| history.still_fails());
         let failures = failures.map(|window| Self::Failures(tallies[window], window));
         failures.or_else(|| (loss >= LOSS).then_some(Self::PacketLoss(loss)))
     }
@@ -59,7 +59,7 @@ impl Fault {
         let theirs = |window: usize| u64::from(sibling.tallies[window].served);
         match self {
             _ if sibling.is_ejected => false,
-            Self::Backlog(_, own) if sibling.is_congested => {
+            Self::Backlog(_, own) if sibling.congestion.is_some() => {
                 theirs(0) >= 4 * u64::from(own) + 2 * NOISE
             }
             Self::Backlog(_, own) => u64::from(own) <= 2 * theirs(0) + NOISE,
@@ -78,15 +78,10 @@ impl Fault {
     pub(super) fn persists(self, history: &History) -> bool {
         let Reading { queue, loss, .. } = history.latest();
         match self {
-            Self::Backlog(then, 0) => queue.waiting >= then.waiting,
+            Self::Backlog(..) => queue.waiting >= 2 || queue.is_full(),
             Self::PacketLoss(_) => loss >= LOSS / 2,
-            Self::Backlog(..) | Self::Failures(..) => false,
+            Self::Failures(..) => false,
         }
-    }
-
-    /// Whether its end shows without new connections, so that the task can return at once.
-    pub(super) fn ends_visibly(self) -> bool {
-        matches!(self, Self::Backlog(_, 0) | Self::PacketLoss(_))
     }
 }
 
@@ -105,7 +100,7 @@ impl fmt::Display for Fault {
             ),
             Self::Failures(Tally { served, failed }, window) => write!(
                 f,
-                "{failed} of {} connections in {} s were refused, reset or not established",
+                "{failed} of {} connections in {} s were refused, reset or not answered",
                 u64::from(served) + u64::from(failed),
                 WINDOWS[window].as_secs()
             ),

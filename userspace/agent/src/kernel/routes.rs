@@ -1,9 +1,9 @@
 //! Routes, reduced to what probes and queries between nodes need.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use shoal_api::{BackendState, Balancing, EncryptionPhase, RouteBackend};
+use shoal_api::{Affinity, BackendState, Balancing, EncryptionPhase, RouteBackend};
 use shoal_routing::{Condition, State};
 
 use super::frontends::Frontends;
@@ -28,6 +28,8 @@ pub(crate) struct Routes {
     own_backends: BTreeMap<u32, (String, BackendState)>,
     /// This node's tasks that may be ejected, by id.
     pub(crate) ejectable: BTreeMap<String, Ejectable>,
+    /// This node's tasks to which client addresses stick, by id.
+    pub(crate) sticky: BTreeSet<String>,
     /// For their rings, the backends that they are compared with, each with its node.
     pub(crate) siblings: BTreeMap<u32, Vec<(u32, u16)>>,
     /// The forwarders of each external backend of each ring, with their nodes.
@@ -78,6 +80,8 @@ impl Routes {
                 routes.numbers.insert(address, number);
             }
         }
+        let sticky = state.services().filter(|it| it.affinity() == Affinity::ClientIp);
+        let sticky = BTreeSet::from_iter(sticky.map(|it| it.number));
         let mut forwarders = BTreeMap::<_, Vec<_>>::new();
         for backend in state.backends().filter(|backend| backend.service != 0) {
             let Ok(node) = u16::try_from(backend.node) else { continue };
@@ -89,6 +93,7 @@ impl Routes {
                 let own = (backend.task_id.clone(), backend.ring_state());
                 routes.own_backends.insert(backend.number, own);
                 routes.note_ejectable(backend, state.balancing(backend.service));
+                routes.sticky.extend(sticky.get(&backend.service).map(|_| backend.task_id.clone()));
             } else if backend.may_serve() {
                 routes.peers.entry(node).and_modify(|peer| peer.backends.push(backend.number));
             }

@@ -136,15 +136,18 @@ impl Message {
 }
 
 fn symptom_words((backend, symptoms): (u32, Symptoms)) -> [u32; 6] {
-    let Symptoms { tallies: [short, long], loss, is_congested, is_ejected } = symptoms;
-    let rest = u32::from_be_bytes([loss, is_congested.into(), is_ejected.into(), 0]);
+    let Symptoms { tallies: [short, long], loss, wait, congestion, is_ejected } = symptoms;
+    // Older releases only tell zero from the rest.
+    let congested = congestion.map_or(0, |percent| percent.saturating_add(1));
+    let rest = u32::from_be_bytes([loss, congested, is_ejected.into(), wait]);
     [backend, short.served, short.failed, long.served, long.failed, rest]
 }
 
 fn symptoms_of([backend, counts @ .., rest]: [u32; 6]) -> (u32, Symptoms) {
     let tallies = [0, 2].map(|at| Tally { served: counts[at], failed: counts[at + 1] });
-    let [loss, congested, ejected, _] = rest.to_be_bytes();
-    (backend, Symptoms { tallies, loss, is_congested: congested != 0, is_ejected: ejected != 0 })
+    let [loss, congested, ejected, wait] = rest.to_be_bytes();
+    let (congestion, is_ejected) = (congested.checked_sub(1), ejected != 0);
+    (backend, Symptoms { tallies, loss, wait, congestion, is_ejected })
 }
 
 #[cfg(test)]
@@ -162,7 +165,8 @@ mod tests {
             Some(Condition::Recovering(7)),
         ];
         let tallies = [Tally { served: 1, failed: 2 }, Tally { served: 3, failed: u32::MAX }];
-        let symptoms = Symptoms { tallies, loss: 9, is_congested: true, is_ejected: false };
+        let symptoms =
+            Symptoms { tallies, loss: 9, wait: 7, congestion: Some(40), is_ejected: false };
         for message in [
             Message::Probe { round: u64::MAX, node: 4_095, digest: 7 },
             Message::Alive { round: 1, node: 1 },

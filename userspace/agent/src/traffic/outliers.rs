@@ -1,4 +1,4 @@
-//! Gives a task's [`Tracker`] its readings, and the symptoms of the task's siblings.
+//! Gives a task's [`Tracker`] its readings, its clients, and the symptoms of its siblings.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use super::listeners::Listeners;
 use crate::kernel::Routes;
 use crate::peers::{Peers, Survey};
 use crate::task_state::observations::now_ns;
-use crate::usage::MeasuredTasks;
+use crate::usage::{ClientEvents, MeasuredTasks};
 
 /// Between two searches for a task's listening sockets, while it gets connections: usually, and
 /// while it has none or is ejected.
@@ -37,19 +37,27 @@ impl OutlierMonitor {
             Some((_, figures)) => (Tracker::ejected(Duration::ZERO), figures),
             None => Default::default(),
         };
-        let mut discovered = Reading::default();
+        let (mut discovered, mut unfinished, mut clients) = (Reading::default(), 0, None);
         loop {
             let is_ejected = tracker.condition() == Some(Condition::Ejected);
-            let (reading, closed) = self.read(epoch.elapsed(), &mut discovered, is_ejected);
+            let (mut reading, closed) = self.read(epoch.elapsed(), &mut discovered, is_ejected);
+            if std::mem::replace(&mut unfinished, reading.unfinished()) != unfinished {
+                reading.segments = self.measured.segments(&self.task_id);
+            }
             // Its failures have a known cause then, and must not outlast it.
             let is_out = closed.is_some() || findings.borrow().not_ready.is_some();
             if is_out || tracker.condition().is_some() && self.is_exempt() {
                 tracker = Tracker::default();
             }
             tracker.observe(reading);
+            for (client, event) in clients.iter().flat_map(ClientEvents::take) {
+                tracker.witness(client, event);
+            }
             if let Some(why) = self.compare(&mut tracker, &mut survey) {
                 figures = format!("ejected: {why}");
             }
+            let watch = || clients.unwrap_or_else(|| self.measured.watch_clients(&self.task_id));
+            clients = tracker.wants_clients().then(watch);
             self.peers.share(&self.task_id, Some(tracker.symptoms()));
             let stalled = match tracker.fault() {
                 Some(Fault::Backlog(queue, 0)) => Some(queue.port),
@@ -87,7 +95,9 @@ impl OutlierMonitor {
             at,
             attempts,
             handshakes: counts[ConnectionEvent::Accepted],
+            refusals: counts[ConnectionEvent::Refused],
             resets: counts[ConnectionEvent::TaskReset],
+            segments: None,
             listeners: queues.len(),
             queue: queues.into_iter().max_by_key(|queue| queue.waiting).unwrap_or_default(),
             // A forwarder's traffic does not cross to other nodes.
@@ -105,27 +115,27 @@ impl OutlierMonitor {
         routes.own != 0 && !routes.ejectable.contains_key(&self.task_id)
     }
 
-    /// Surveys the siblings for as long as the task has a fault. Returns why it was just ejected.
+    /// Surveys the siblings for as long as the tracker asks. Returns why it was just ejected.
     fn compare(
         &self,
         tracker: &mut Tracker,
         survey: &mut Option<(Instant, Survey)>,
     ) -> Option<String> {
         let open = survey.take();
-        let fault = tracker.fault()?;
-        let task = *self.routes.borrow().ejectable.get(&self.task_id)?;
-        if task.is_on_trial && matches!(fault, Fault::Failures(..)) {
+        if !tracker.wants_survey() {
+            return None;
+        }
+        let routes = self.routes.borrow().clone();
+        let task = routes.ejectable.get(&self.task_id)?;
+        if task.is_on_trial && matches!(tracker.fault(), Some(Fault::Failures(..))) {
             return None;
         }
         if open.as_ref().is_some_and(|(at, _)| at.elapsed() + INTERVALS[1] / 2 < SURVEY_TIME) {
             *survey = open;
             return None;
         }
-        let figures = open.and_then(|(_, done)| tracker.compare(&done.siblings()));
-        if figures.is_none() {
-            *survey = Some((Instant::now(), self.peers.survey(task.ring, task.backend)));
-        }
-        figures
+        *survey = Some((Instant::now(), self.peers.survey(task.ring, task.backend)));
+        tracker.compare(&open?.1.siblings(), routes.sticky.contains(&self.task_id))
     }
 }
 

@@ -1,11 +1,11 @@
 //! The flow log: connection events for whoever asks, while they ask.
 //!
 //! The kernel logs what any subscriber wants, and here each gets its own. Nobody is waited for: who
-//! reads too slowly is told how much was lost.
+//! reads too slowly is told how much was lost. Outlier detection reads it too, as [`ClientEvents`].
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ipnetwork::IpNetwork;
@@ -26,6 +26,13 @@ const EVENTS_MAX: usize = 500;
 /// Responses that may wait for one subscriber.
 const QUEUE: usize = 20;
 const SUBSCRIBERS_MAX: usize = 16;
+/// Different events that wait in one [`ClientEvents`].
+const CLIENT_EVENTS_MAX: usize = 1_024;
+/// What it has.
+const CLIENT_EVENTS: u32 = ConnectionEvent::Attempted.bit()
+    | ConnectionEvent::Accepted.bit()
+    | ConnectionEvent::Refused.bit()
+    | ConnectionEvent::TaskReset.bit();
 
 /// Which connections somebody wants.
 #[derive(Clone, Debug, Default)]
@@ -38,22 +45,39 @@ pub struct FlowFilter {
     pub failed: bool,
 }
 
-/// All subscribers; clones share them.
+/// Where users subscribe.
 #[derive(Clone, Debug)]
 pub(super) struct FlowLog {
     tasks: MeasuredTasks,
     routes: watch::Receiver<Arc<Routes>>,
     node_name: Arc<str>,
-    /// `None` while no thread polls.
-    subscribers: Arc<Mutex<Option<Vec<Subscriber>>>>,
+}
+
+/// Which events each client of one task has had. They are logged until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct ClientEvents(Arc<Mutex<EventsByClient>>);
+
+/// A set, so that a busy client does not crowd out the others.
+type EventsByClient = BTreeSet<(IpAddr, ConnectionEvent)>;
+
+/// All who read the log.
+#[derive(Debug, Default)]
+pub(super) struct Readers {
+    subscribers: Vec<Subscriber>,
+    /// The [`ClientEvents`], under each key of their tasks.
+    watchers: BTreeMap<TaskKey, Weak<Mutex<EventsByClient>>>,
+    /// The kernel does not log for one of them yet.
+    has_new: bool,
 }
 
 #[derive(Debug)]
 struct Subscriber {
+    routes: watch::Receiver<Arc<Routes>>,
+    node_name: Arc<str>,
     filter: FlowFilter,
     to: mpsc::Sender<Result<FlowsResponse, String>>,
     lost: u64,
-    /// `None` until the kernel logs for it.
+    /// `None` until its first response, which says that the kernel logs for it.
     told_at: Option<Instant>,
 }
 
@@ -71,85 +95,90 @@ impl FlowLog {
         routes: watch::Receiver<Arc<Routes>>,
         node_name: &str,
     ) -> Self {
-        Self { tasks, routes, node_name: node_name.into(), subscribers: Arc::default() }
+        Self { tasks, routes, node_name: node_name.into() }
     }
 
     pub(super) fn subscribe(
         &self,
         filter: FlowFilter,
     ) -> Result<mpsc::Receiver<Result<FlowsResponse, String>>, String> {
-        let meter = self.tasks.meter.clone().ok_or("this node's data plane has no flow log")?;
-        let mut subscribers = self.subscribers.lock();
-        if subscribers.is_none() {
-            let log = self.clone();
+        self.tasks.add_reader(|Readers { subscribers, .. }| {
+            if subscribers.len() == SUBSCRIBERS_MAX {
+                return Err(format!(
+                    "this node has reached its limit of {SUBSCRIBERS_MAX} flow log subscribers: \
+                     stop one"
+                ));
+            }
+            let (to, responses) = mpsc::channel(QUEUE);
+            let (routes, node_name) = (self.routes.clone(), self.node_name.clone());
+            subscribers.push(Subscriber { routes, node_name, filter, to, lost: 0, told_at: None });
+            Ok(responses)
+        })?
+    }
+}
+
+impl ClientEvents {
+    /// Those since the last call, each client's in the order of a connection.
+    pub(crate) fn take(&self) -> EventsByClient {
+        std::mem::take(&mut self.0.lock())
+    }
+}
+
+impl MeasuredTasks {
+    /// Begins to log a task's events. None come if the log cannot be read.
+    pub(crate) fn watch_clients(&self, task_id: &str) -> ClientEvents {
+        let (events, source) = (ClientEvents::default(), self.source(task_id));
+        let keys = source.iter().flat_map(|source| &source.keys);
+        let watchers = keys.map(|key| (*key, Arc::downgrade(&events.0)));
+        if let Err(error) = self.add_reader(|readers| readers.watchers.extend(watchers)) {
+            tracing::debug!(%error, "cannot watch a task's clients");
+        }
+        events
+    }
+
+    fn add_reader<T>(&self, add: impl FnOnce(&mut Readers) -> T) -> Result<T, String> {
+        let meter = self.meter.clone().ok_or("this node's data plane has no flow log")?;
+        let mut readers = self.readers.lock();
+        if readers.is_none() {
+            let tasks = self.clone();
             let thread = std::thread::Builder::new().name("flow-log".into());
-            thread.spawn(move || log.poll(&*meter)).map_err(|error| error.to_string())?;
+            thread.spawn(move || tasks.poll_log(&*meter)).map_err(|error| error.to_string())?;
         }
-        let subscribers = subscribers.get_or_insert_default();
-        if subscribers.len() == SUBSCRIBERS_MAX {
-            return Err(format!(
-                "this node has reached its limit of {SUBSCRIBERS_MAX} flow log subscribers: stop \
-                 one"
-            ));
-        }
-        let (to, responses) = mpsc::channel(QUEUE);
-        subscribers.push(Subscriber { filter, to, lost: 0, told_at: None });
-        Ok(responses)
+        let readers = readers.get_or_insert_default();
+        readers.has_new = true;
+        Ok(add(readers))
     }
 
     /// Until nobody listens any more.
-    fn poll(&self, meter: &dyn Meter) {
+    fn poll_log(&self, meter: &dyn Meter) {
         let (mut places, mut renewed) = (HashMap::new(), None);
         // What an earlier log has left.
         meter.take_flows();
         loop {
-            let mut guard = self.subscribers.lock();
-            let subscribers = guard.get_or_insert_default();
-            subscribers.retain(|subscriber| !subscriber.to.is_closed());
-            let (now, generation) = (Instant::now(), self.tasks.lock().generation);
+            let mut guard = self.readers.lock();
+            let readers = guard.get_or_insert_default();
+            readers.subscribers.retain(Subscriber::is_listening);
+            readers.watchers.retain(|_, events| events.strong_count() > 0);
+            let (now, generation) = (Instant::now(), self.lock().generation);
             let is_due =
                 renewed.is_none_or(|(at, known)| now - at >= RENEW_INTERVAL || known != generation);
-            if is_due || subscribers.is_empty() || subscribers.iter().any(|it| it.told_at.is_none())
-            {
+            let is_unread = readers.subscribers.is_empty() && readers.watchers.is_empty();
+            if std::mem::take(&mut readers.has_new) || is_due || is_unread {
                 renewed = Some((now, generation));
-                let logged = meter.log_flows(&self.wanted(subscribers, &mut places, now));
-                // The agent is gone if nobody can send routes.
-                let stopped = self
-                    .routes
-                    .has_changed()
-                    .map_err(|_| "the node's agent has stopped".to_owned());
-                if let Err(error) = logged.and(stopped) {
-                    subscribers.drain(..).for_each(|it| drop(it.to.try_send(Err(error.clone()))));
+                if let Err(error) = meter.log_flows(&self.wanted(readers, &mut places, now)) {
+                    let ended = readers.subscribers.drain(..);
+                    ended.for_each(|it| drop(it.to.try_send(Err(error.clone()))));
                 }
             }
-            if subscribers.is_empty() {
+            if is_unread {
                 *guard = None;
                 return;
             }
             let (records, lost) = meter.take_flows();
-            let routes = self.routes.borrow().clone();
-            for subscriber in subscribers {
-                let mut wanted = records.iter().filter_map(|record| {
-                    let event = *ConnectionEvent::ALL.get(record.event as usize)?;
-                    let place = places.get(&TaskKey::of(&record.key));
-                    let service = match place {
-                        Some(place) => &place.service,
-                        None if TaskKey::of(&record.key) != TaskKey::NONE => return None,
-                        None if record.key.task_port == 0 => {
-                            routes.frontends.at_published_port(destination(record))?
-                        }
-                        None => routes.frontends.at_virtual_ip(destination(record).ip())?,
-                    };
-                    let is_wanted = subscriber.filter.takes(record, event, service);
-                    is_wanted.then_some((record, event, (service, place)))
-                });
-                let shown = wanted.by_ref().take(EVENTS_MAX);
-                let events = shown
-                    .map(|(record, event, target)| self.event(record, event, target, &routes))
-                    .collect();
-                let lost = lost + wanted.count() as u64;
-                subscriber.tell(events, lost, now);
+            for subscriber in &mut readers.subscribers {
+                subscriber.take(&records, lost, &places, now);
             }
+            records.iter().for_each(|record| readers.tell_watcher(record));
             drop(guard);
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -160,23 +189,78 @@ impl FlowLog {
     /// * `places` - gets the tasks. One that has ended stays for its last events.
     fn wanted(
         &self,
-        subscribers: &[Subscriber],
+        Readers { subscribers, watchers, .. }: &Readers,
         places: &mut HashMap<TaskKey, Place>,
         now: Instant,
     ) -> BTreeMap<TaskKey, u32> {
         places.retain(|_, place| now - place.seen_at < 3 * RENEW_INTERVAL);
-        for (id, task) in &self.tasks.lock().running {
+        for (id, task) in &self.lock().running {
             for key in task.source.iter().flat_map(|source| &source.keys) {
                 let (id, name, service) = (id.clone(), task.name.clone(), task.service.clone());
                 places.insert(*key, Place { id, name, service, seen_at: now });
             }
         }
-        let events = |place: &Place| {
-            subscribers.iter().fold(0, |all, it| all | it.filter.events(&place.service))
+        let events = |key, place: &Place| {
+            let watched = if watchers.contains_key(key) { CLIENT_EVENTS } else { 0 };
+            subscribers.iter().fold(watched, |all, it| all | it.filter.events(&place.service))
         };
         let refusals = subscribers.first().map(|_| (TaskKey::NONE, ConnectionEvent::Refused.bit()));
-        let of_tasks = places.iter().map(|(key, place)| (*key, events(place)));
+        let of_tasks = places.iter().map(|(key, place)| (*key, events(key, place)));
         of_tasks.filter(|(_, it)| *it != 0).chain(refusals).collect()
+    }
+}
+
+impl Readers {
+    fn tell_watcher(&self, record: &FlowRecord) {
+        let watcher = self.watchers.get(&TaskKey::of(&record.key)).and_then(Weak::upgrade);
+        if let Some((events, event)) = watcher.zip(ConnectionEvent::ALL.get(record.event as usize))
+            && let mut events = events.lock()
+            && events.len() < CLIENT_EVENTS_MAX
+        {
+            events.insert((ip(record.key.client), *event));
+        }
+    }
+}
+
+impl Subscriber {
+    /// Tells it if the agent is gone, which is so if nobody can send routes.
+    fn is_listening(&self) -> bool {
+        let has_stopped = self.routes.has_changed().is_err();
+        if has_stopped {
+            drop(self.to.try_send(Err("the node's agent has stopped".to_owned())));
+        }
+        !has_stopped && !self.to.is_closed()
+    }
+
+    /// Sends it the records that it wants.
+    fn take(
+        &mut self,
+        records: &[FlowRecord],
+        lost: u64,
+        places: &HashMap<TaskKey, Place>,
+        now: Instant,
+    ) {
+        let routes = self.routes.borrow().clone();
+        let mut wanted = records.iter().filter_map(|record| {
+            let event = *ConnectionEvent::ALL.get(record.event as usize)?;
+            let place = places.get(&TaskKey::of(&record.key));
+            let service = match place {
+                Some(place) => &place.service,
+                None if TaskKey::of(&record.key) != TaskKey::NONE => return None,
+                None if record.key.task_port == 0 => {
+                    routes.frontends.at_published_port(destination(record))?
+                }
+                None => routes.frontends.at_virtual_ip(destination(record).ip())?,
+            };
+            let is_wanted = self.filter.takes(record, event, service);
+            is_wanted.then_some((record, event, (service, place)))
+        });
+        let shown = wanted.by_ref().take(EVENTS_MAX);
+        let events = shown
+            .map(|(record, event, target)| self.event(record, event, target, &routes))
+            .collect();
+        let lost = lost + wanted.count() as u64;
+        self.tell(events, lost, now);
     }
 
     fn event(
@@ -214,6 +298,17 @@ impl FlowLog {
             handshake_ns: u64::from(handshake_micros) * 1_000,
         }
     }
+
+    fn tell(&mut self, events: Vec<FlowEvent>, lost: u64, now: Instant) {
+        self.lost += lost;
+        if events.is_empty() && self.told_at.is_some_and(|at| now - at < RENEW_INTERVAL) {
+            return;
+        }
+        let count = events.len() as u64;
+        let is_sent = self.to.try_send(Ok(FlowsResponse { events, lost: self.lost })).is_ok();
+        self.lost = if is_sent { 0 } else { self.lost + count };
+        self.told_at = Some(now);
+    }
 }
 
 fn destination(FlowRecord { flow, .. }: &FlowRecord) -> SocketAddr {
@@ -239,18 +334,5 @@ impl FlowFilter {
     fn takes(&self, record: &FlowRecord, event: ConnectionEvent, service: &str) -> bool {
         self.events(service) & event.bit() != 0
             && self.client.is_none_or(|network| network.contains(ip(record.key.client)))
-    }
-}
-
-impl Subscriber {
-    fn tell(&mut self, events: Vec<FlowEvent>, lost: u64, now: Instant) {
-        self.lost += lost;
-        if events.is_empty() && self.told_at.is_some_and(|at| now - at < RENEW_INTERVAL) {
-            return;
-        }
-        let count = events.len() as u64;
-        let is_sent = self.to.try_send(Ok(FlowsResponse { events, lost: self.lost })).is_ok();
-        self.lost = if is_sent { 0 } else { self.lost + count };
-        self.told_at = Some(now);
     }
 }

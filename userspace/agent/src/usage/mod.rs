@@ -13,6 +13,7 @@ mod source;
 mod tasks;
 mod totals;
 
+pub(crate) use self::flow_log::ClientEvents;
 pub use self::flow_log::FlowFilter;
 pub use self::ledger::ServiceFigures;
 pub(crate) use self::report::report;

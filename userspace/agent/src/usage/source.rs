@@ -12,6 +12,9 @@ use shoal_routing::meter::{Forwarded, Meter, TaskKey};
 
 use super::totals::{Total, Totals};
 
+/// The headers of IPv4 and TCP.
+const SEGMENT_BYTES_MIN: u64 = 40;
+
 /// Where cgroup v2 is mounted.
 static CGROUPS: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
     let mounts = read("/proc/self/mounts")?;
@@ -96,6 +99,15 @@ impl Source {
             totals[Total::SentBytes] += sent;
         }
         totals
+    }
+
+    /// The TCP segments that it has sent, SYN-ACKs included. For a forwarder, an upper bound.
+    pub(super) fn segments(&self, meter: Option<&dyn Meter>) -> Option<u64> {
+        if self.is_forwarder {
+            let sent = self.forwarded(meter).map(|it| it.bytes[1]).reduce(u64::wrapping_add);
+            return sent.map(|bytes| bytes / SEGMENT_BYTES_MIN);
+        }
+        tcp(&read(self.process.join("net/snmp"))?, ["OutSegs"])[0]
     }
 
     fn forwarded(&self, meter: Option<&dyn Meter>) -> impl Iterator<Item = Forwarded> {

@@ -9,6 +9,7 @@ use shoal_api::Task;
 use shoal_routing::meter::Meter;
 
 use super::drift::Drift;
+use super::flow_log::Readers;
 use super::source::{Reading, Source};
 use super::totals::{Total, Totals};
 
@@ -17,6 +18,8 @@ use super::totals::{Total, Totals};
 pub(crate) struct MeasuredTasks {
     state: Arc<Mutex<State>>,
     pub(super) meter: Option<Arc<dyn Meter>>,
+    /// Those of the flow log; `None` while no thread polls it.
+    pub(super) readers: Arc<Mutex<Option<Readers>>>,
 }
 
 #[derive(Debug, Default)]
@@ -55,7 +58,7 @@ pub(super) struct Ended {
 
 impl MeasuredTasks {
     pub(crate) fn new(meter: Option<Arc<dyn Meter>>) -> Self {
-        Self { state: Arc::default(), meter }
+        Self { meter, ..Self::default() }
     }
 
     /// An earlier daemon has started the task. Its service has no figures until it is known whether
@@ -113,8 +116,17 @@ impl MeasuredTasks {
 
     /// A task's connection events, as the data plane has counted them until now.
     pub(crate) fn connections(&self, task_id: &str) -> Totals {
-        let source = self.state.lock().running.get(task_id).and_then(|task| task.source.clone());
+        let source = self.source(task_id);
         source.map(|source| source.connections(self.meter.as_deref())).unwrap_or_default()
+    }
+
+    /// The TCP segments that a task has sent until now, or a higher number.
+    pub(crate) fn segments(&self, task_id: &str) -> Option<u64> {
+        self.source(task_id)?.segments(self.meter.as_deref())
+    }
+
+    pub(super) fn source(&self, task_id: &str) -> Option<Arc<Source>> {
+        self.state.lock().running.get(task_id)?.source.clone()
     }
 
     /// A forwarder's bytes in both directions until now.
@@ -127,7 +139,7 @@ impl MeasuredTasks {
     ///
     /// The counters cannot tell: they have the end of a connection whose handshake they missed.
     pub(crate) async fn has_connections(&self, task_id: &str, max_age: Duration) -> bool {
-        let source = self.state.lock().running.get(task_id).and_then(|task| task.source.clone());
+        let source = self.source(task_id);
         let Some((source, meter)) = source.zip(self.meter.clone()) else { return false };
         let walk = move || {
             source.keys.iter().any(|key| meter.has_connections(*key, max_age) != Some(false))
