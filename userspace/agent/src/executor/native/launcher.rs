@@ -4,8 +4,10 @@ use std::io::{self, IoSlice};
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::process::{Output, Stdio};
 use std::sync::Arc;
+use std::thread::available_parallelism;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -19,13 +21,17 @@ use shoal_shim::launcher::READY;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
 use tokio::process::Command;
-use tokio::time::sleep;
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use crate::executor::MemoryFile;
 
 /// Before the launcher is asked again that has too much to do.
 const RETRY_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long a launch keeps its turn. One that takes longer waits for a disk or a server.
+const TURN_MAX: Duration = Duration::from_millis(250);
 
 const ENDED: &str = "the task launcher exited; see the daemon's log";
 
@@ -36,11 +42,27 @@ pub(super) struct Launcher {
     shim_exe: PathBuf,
     /// The running one's; it ends when this is closed.
     socket: Mutex<Option<Arc<OwnedFd>>>,
+    /// One permit for each CPU.
+    turns: Semaphore,
 }
 
 impl Launcher {
     pub(super) fn new(shim_exe: PathBuf) -> Self {
-        Self { shim_exe, socket: Mutex::default() }
+        let turns = Semaphore::new(available_parallelism().map_or(1, usize::from));
+        Self { shim_exe, socket: Mutex::default(), turns }
+    }
+
+    /// Runs a launch when a CPU is free for it. Hundreds of shims that start at once are no faster,
+    /// and starve the host's other processes, such as the command that bans a client.
+    pub(super) async fn in_turn<T>(&self, launch: impl Future<Output = T>) -> T {
+        let mut launch = pin!(launch);
+        let turn = self.turns.acquire().await;
+        let early = timeout(TURN_MAX, &mut launch).await;
+        drop(turn);
+        match early {
+            Ok(launched) => launched,
+            Err(_) => launch.await,
+        }
     }
 
     /// Starts a task's shim; returns when the task waits for its start, or why it cannot.
@@ -141,4 +163,27 @@ fn send(socket: &OwnedFd, words: &[IoSlice<'_>], descriptors: &[RawFd]) -> nix::
 fn nonblocking(end: OwnedFd) -> io::Result<OwnedFd> {
     fcntl(&end, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     Ok(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_launch_waits_for_its_turn_but_not_for_launches_that_hang() {
+        let launcher = Launcher::new(PathBuf::new());
+        let hang = |_| Box::pin(launcher.in_turn(pending::<()>()));
+        let mut hanging: Vec<_> = (0..launcher.turns.available_permits()).map(hang).collect();
+        assert!(hanging.iter_mut().all(|launch| launch.now_or_never().is_none()));
+        let mut next = pin!(launcher.in_turn(ready(())));
+        assert!((&mut next).now_or_never().is_none());
+        tokio::select! {
+            _ = futures::future::join_all(hanging) => panic!("they never end"),
+            launched = timeout(Duration::from_secs(30), next) => launched.unwrap(),
+        }
+    }
 }

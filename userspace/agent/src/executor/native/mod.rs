@@ -290,11 +290,13 @@ impl Controller for NativeController {
             true => Some(self.populating.lock().await),
             false => None,
         };
-        let launched =
-            tokio::time::timeout(PREPARE_TIMEOUT, self.launcher.launch(&self.dir, files))
-                .await
-                .map_err(|_| ExecutorError("the task's shim did not become ready".into()))?
-                .map_err(|error| failed("start the task's shim", &error))?;
+        let launch = async {
+            tokio::time::timeout(PREPARE_TIMEOUT, self.launcher.launch(&self.dir, files)).await
+        };
+        let launched = self.launcher.in_turn(launch).await;
+        let launched = launched
+            .map_err(|_| ExecutorError("the task's shim did not become ready".into()))?
+            .map_err(|error| failed("start the task's shim", &error))?;
         launched.map_err(|why| ExecutorError(format!("preparing container failed: {why}")))
     }
 
