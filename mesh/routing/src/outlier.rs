@@ -38,6 +38,8 @@ const HOLD: (Duration, Duration) = (Duration::from_secs(30), Duration::from_mins
 const RESPITE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
 /// If no sibling responds for so long, nothing says that they cope.
 const SILENCE: Duration = Duration::from_secs(1);
+/// A task that has paused works off its queue within this time, unlike one that is slow.
+const DRAIN: Duration = Duration::from_secs(3);
 /// After so long in service, a task's ejections are forgotten.
 const CALM: Duration = Duration::from_mins(5);
 /// A returning task gets an eighth, a quarter and half of its share, each for [`RAMP_STEP`].
@@ -53,7 +55,8 @@ enum Phase {
         until: Duration,
         listeners: usize,
         fault: Fault,
-        was_frozen: bool,
+        /// If its queue is empty before this time, the task has only paused, and is not held.
+        pause_until: Duration,
     },
     Recovering {
         since: Duration,
@@ -75,8 +78,8 @@ pub struct Tracker {
     readmitted_at: Duration,
     /// The share of the siblings' connections that failed before the ejection.
     usual_failures: f64,
-    /// The least that a congested sibling has served in the short window.
-    busy_pace: Option<u32>,
+    /// Some are congested, so a task that has only paused gets its whole share back at once.
+    are_siblings_busy: bool,
     /// When a sibling last responded, or the task was last seen to have its fault.
     justified_at: Duration,
 }
@@ -88,7 +91,7 @@ impl Tracker {
         // The cause is not stored. A frozen task must not return while its queue stands.
         let fault = Fault::Backlog(Queue::default(), 0);
         let phase =
-            Phase::Ejected { until: now + HOLD.0, listeners: usize::MAX, fault, was_frozen: false };
+            Phase::Ejected { until: now + HOLD.0, listeners: usize::MAX, fault, pause_until: now };
         Self { phase, ejections: 1, justified_at: now, ..Self::default() }
     }
 
@@ -96,21 +99,21 @@ impl Tracker {
     pub fn observe(&mut self, reading: Reading) {
         let now = reading.at;
         self.history.push(reading);
-        // A task that stood still was not slow, so its queue shows when it is well again.
-        if let Phase::Ejected { until, was_frozen, .. } = &mut self.phase
+        // A task that stands still is not slow, so its queue shows when it is well again.
+        if let Phase::Ejected { fault, pause_until, .. } = &mut self.phase
             && self.history.is_frozen()
         {
-            (*until, *was_frozen) = (now, true);
+            (*fault, *pause_until) = (Fault::Backlog(reading.queue, 0), Duration::MAX);
         }
         match self.phase {
             // A server that has opened a port was only slow to start.
-            Phase::Ejected { until, listeners, fault, was_frozen }
-                if (now >= until || reading.listeners > listeners) && !self.is_visibly_faulty() =>
+            Phase::Ejected { until, listeners, pause_until, .. }
+                if (now >= until || now < pause_until || reading.listeners > listeners)
+                    && !self.is_visibly_faulty() =>
             {
-                // Busy siblings get relief at once from a task that has only paused.
-                let served = self.history.tallies()[0].served;
-                let is_needed = matches!(fault, Fault::Backlog(..))
-                    && self.busy_pace.is_some_and(|pace| was_frozen || served >= pace / 2);
+                let has_paused = now < pause_until;
+                self.ejections = self.ejections.saturating_sub(has_paused.into());
+                let is_needed = has_paused && self.are_siblings_busy;
                 self.readmit(if is_needed {
                     Phase::Serving
                 } else {
@@ -183,8 +186,7 @@ impl Tracker {
         let now = self.history.latest().at;
         let known = Vec::from_iter(siblings.iter().flatten().copied());
         let (fault, is_serving) = (self.fault(), self.condition().is_none());
-        let congested = known.iter().filter(|it| it.congestion.is_some() && !it.is_ejected);
-        self.busy_pace = congested.map(|it| it.tallies[0].served).min();
+        self.are_siblings_busy = known.iter().any(|it| it.congestion.is_some() && !it.is_ejected);
         if is_serving {
             self.usual_failures = siblings::usual_failures(&known);
         }
@@ -247,14 +249,21 @@ impl Tracker {
     }
 
     fn eject(&mut self, fault: Fault) {
-        let Reading { at, listeners, .. } = self.history.latest();
-        // Only a task that is too slow even for a part of its share stays out with an empty queue.
-        let is_held = !matches!((fault, self.phase), (Fault::Backlog(..), Phase::Serving));
-        let is_first_loss = matches!((fault, self.ejections), (Fault::PacketLoss(_), 0));
-        let hold =
-            if is_held && !is_first_loss { doubled(HOLD, self.ejections) } else { Duration::ZERO };
-        self.phase = Phase::Ejected { until: at + hold, listeners, fault, was_frozen: false };
-        self.ejections = self.ejections.saturating_add(is_held.into());
+        let Reading { at, listeners, queue, .. } = self.history.latest();
+        // A short queue overflows before it has stood for long.
+        let fault = match fault {
+            Fault::Failures(tally, _) if queue.is_full() => Fault::Backlog(queue, tally.served),
+            _ => fault,
+        };
+        let hold = match (fault, self.ejections) {
+            (Fault::PacketLoss(_), 0) => Duration::ZERO,
+            (_, earlier) => doubled(HOLD, earlier),
+        };
+        // The short queue of a relapse is soon empty, however slow the task is.
+        let may_pause = matches!((fault, self.phase), (Fault::Backlog(..), Phase::Serving));
+        let pause_until = if may_pause { at + DRAIN } else { at };
+        self.phase = Phase::Ejected { until: at + hold, listeners, fault, pause_until };
+        self.ejections = self.ejections.saturating_add(1);
         (self.verdicts, self.clients) = (0, Clients::default());
     }
 

@@ -200,7 +200,8 @@ impl History {
 
     /// Whether connections have waited throughout the short window, and none was accepted.
     pub(super) fn is_frozen(&self) -> bool {
-        self.standing_queue(WINDOWS[0]).is_some() && self.tally(WINDOWS[0]).served == 0
+        self.standing_queue(WINDOWS[0]).is_some_and(|waiting| waiting >= 2)
+            && self.tally(WINDOWS[0]).served == 0
     }
 
     /// The length that the queue had so long ago, if it has not been empty since.

@@ -245,6 +245,22 @@ fn a_stopped_task_returns_when_its_queue_is_empty_and_gradually_only_beside_idle
 }
 
 #[test]
+fn a_stopped_or_slow_task_with_a_short_queue_is_ejected_once() {
+    // By chance, a slow task may serve nothing for two seconds, and then counts as having paused.
+    for (capacity, least) in [(0, 10), (3, 8)] {
+        let stays_out = |seed: &u64| {
+            let mut web = Service::new(3, 500, 16, *seed);
+            web.run(Load::Open(90), 10);
+            web.servers[0].capacity = capacity;
+            web.run(Load::Open(90), 5);
+            web.run(Load::Open(90), 20) <= 0.0 && web.ejections() == [1, 0, 0]
+        };
+        let count = (0..10).filter(stays_out).count();
+        assert!(count >= least, "{capacity}: {count} of 10");
+    }
+}
+
+#[test]
 fn a_task_is_not_ejected_if_its_sibling_has_no_room_for_its_share() {
     let mut web = Service::new(2, 50, 511, 0);
     web.run(Load::Open(70), 30);
