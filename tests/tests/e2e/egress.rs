@@ -196,7 +196,7 @@ fn the_hosts_firewall_and_the_filters_judge_a_task_at_its_own_node() {
     let cluster = Cluster::up("of", 1);
     let lab = &cluster.lab;
     cluster.must(lab.set_sysctl("n1", "net/ipv4/conf/all/rp_filter", "1"));
-    cluster.create("admin", 1, "8080:80", &["--allow-from", "192.0.2.0/24"]);
+    cluster.responders("admin", &["-p", "8080:80", "--allow-from", "192.0.2.0/24"]);
     let bind = || Ok(TcpListener::bind((Ipv6Addr::UNSPECIFIED, 9_100))?);
     let _exporter = cluster.must(lab.inside("n1", bind).flatten());
     let task = shells(&cluster, "shell", &[]).remove(0);

@@ -3,16 +3,11 @@
 //!
 //! The host's side is named after the task and carries the task's id as its alias, so that a
 //! restarted daemon finds it again. The alias of the task's side is its [`stamp`].
-//!
-//! The kernel takes milliseconds for many of these requests, and does the work in the thread that
-//! sends them. Each attachment and detachment therefore has a thread and sockets of its own, and
-//! holds no lock that a plan needs.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::{AsFd as _, BorrowedFd};
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
 use ipnetwork::IpNetwork;
@@ -22,7 +17,6 @@ use shoal_datapath::wire::ip::WITHIN;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::{Detachment, TaskLink, TaskPort};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
 use tracing::{debug, info, warn};
 
 use crate::attach::links::{Links, program_on, sweep_task_links, task_link};
@@ -33,7 +27,6 @@ use crate::error::Error;
 use crate::host::loopback::LOOPBACK;
 use crate::host::mtu::Mtus;
 use crate::host::net::{Interface, Net, TaskSide, failed};
-use crate::load::Dataplane;
 use crate::options::Options;
 
 /// Name of an interface as the task sees it.
@@ -72,63 +65,8 @@ pub(crate) struct Endpoints {
     links: Arc<Mutex<Links>>,
     pub(crate) tables: Mutex<EndpointTables>,
     flows: Mutex<TaskFlows>,
-    /// Each of those threads holds a receiver.
-    threads: watch::Sender<()>,
-}
-
-impl Dataplane {
-    pub(crate) fn attach_task(
-        &self,
-        link: &TaskLink,
-        netns: BorrowedFd<'_>,
-    ) -> impl Future<Output = Result<TaskPort, Error>> + use<> {
-        let (mtus, changing_over) = (self.mtus(link), self.changing_over);
-        let (link, netns) = (link.clone(), netns.try_clone_to_owned());
-        self.in_background(async move |endpoints, net| {
-            let netns = netns.map_err(Error::io("keep the task's namespace open"))?;
-            endpoints.attach(net, (&link, mtus), netns.as_fd(), changing_over).await
-        })
-    }
-
-    pub(crate) fn detach_tasks(
-        &self,
-        tasks: Vec<Detachment>,
-    ) -> impl Future<Output = Result<(), Error>> + use<> {
-        self.in_background(async move |endpoints, net| endpoints.detach(net, &tasks).await)
-    }
-
-    /// Starts `work` on another thread, where it runs to its end even if the future is dropped.
-    fn in_background<T, W>(&self, work: W) -> impl Future<Output = Result<T, Error>> + use<T, W>
-    where
-        T: Send + 'static,
-        W: AsyncFnOnce(&Endpoints, &Net) -> Result<T, Error> + Send + 'static,
-    {
-        let (endpoints, busy) = (Arc::clone(&self.endpoints), self.endpoints.threads.subscribe());
-        let thread = spawn_blocking(move || {
-            let _busy = busy;
-            // On the daemon's runtime, the sockets would block threads that apply plans.
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
-            runtime.map_err(Error::io("wait for netlink sockets"))?.block_on(async {
-                let net = Net::open().map_err(Error::io("open a netlink socket"))?;
-                work(&endpoints, &net).await
-            })
-        });
-        async {
-            let ended = thread.await.map_err(io::Error::from);
-            ended.map_err(Error::io("change a task's interfaces"))?
-        }
-    }
-
-    /// What a task answers to clients must also fit the uplink that leads to them.
-    pub(crate) fn carried_mtu(&self, link: &TaskLink) -> u32 {
-        if link.vni == 0 { self.uplinks.least_mtu() } else { self.uplinks.mtu() }
-    }
-
-    pub(crate) fn mtus(&self, link: &TaskLink) -> Mtus {
-        let carried = self.carried_mtu(link);
-        let paths = self.wanted.as_ref().and_then(|plan| plan.encryption.task_paths());
-        Mtus::of(link, carried, self.options.data_path_addr.is_ipv4(), paths)
-    }
+    /// Each thread that changes a task's interfaces holds a receiver.
+    pub(crate) threads: watch::Sender<()>,
 }
 
 impl Endpoints {
@@ -149,7 +87,7 @@ impl Endpoints {
     }
 
     /// * `changing_over` - whether the maps of another release still forward.
-    async fn attach(
+    pub(crate) async fn attach(
         &self,
         net: &Net,
         (link, mtus): (&TaskLink, Mtus),
@@ -238,7 +176,7 @@ impl Endpoints {
     }
 
     /// Lists the interfaces once and walks the flow tables once, however many tasks there are.
-    async fn detach(&self, net: &Net, tasks: &[Detachment]) -> Result<(), Error> {
+    pub(crate) async fn detach(&self, net: &Net, tasks: &[Detachment]) -> Result<(), Error> {
         let all = self.interfaces(net).await?;
         let (mut unwanted, mut ended) = (BTreeSet::new(), Ended::default());
         for Detachment { task_id, kept } in tasks {

@@ -8,6 +8,7 @@
 //! Which backends and ports there are is decided above, what happens to a packet below.
 
 mod attach;
+mod attachments;
 mod bpf;
 mod bpf_maps;
 mod bypass;

@@ -169,7 +169,7 @@ pub fn find_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry, is_
     if !is_open {
         return 0;
     }
-    let spare = spare_ports(tables.own_address(&asked.remote).is_some(), tables);
+    let spare = spare_ports(tables);
     let mut probe = SpareProbe::of(key, entry, spare);
     for _ in 0..SPARE_TRIES {
         asked.port = probe.next().to_be();
@@ -182,21 +182,16 @@ pub fn find_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry, is_
 
 /// The first and the number of a flow's spare ports.
 #[inline(always)]
-fn spare_ports<T: NatTables>(is_for_host: bool, tables: &T) -> [u16; 2] {
-    match tables.config() {
-        Some(config) if !is_for_host => config.spare_ports,
-        _ => [SNAT_PORT_MIN, PORTS],
-    }
+fn spare_ports<T: NatTables>(tables: &T) -> [u16; 2] {
+    tables.config().map_or([0; 2], |config| config.spare_ports)
 }
 
 /// A port for a flow that has none, network order; 0 where there is none. Key and entry as above.
 #[inline(always)] // one caller per program
 pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry) -> u16 {
-    // The host's own servers and clients may have any other port.
-    let is_for_host = tables.own_address(&key.remote).is_some();
     let flow = SnatFlow::of(key, entry);
     let mut asked = SnatKey { port: 0, ..*key };
-    if key.protocol == u32::from(UDP) && !is_for_host {
+    if key.protocol == u32::from(UDP) && tables.own_address(&key.remote).is_none() {
         asked.port = published_port(entry, tables);
     }
     let is_published = asked.port != 0;
@@ -225,7 +220,7 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
         }
     }
     let candidate = port(best);
-    let spare = spare_ports(is_for_host, tables);
+    let spare = spare_ports(tables);
     if spare[1] == 0 {
         return candidate;
     }

@@ -109,10 +109,12 @@ fn a_task_sends_2_000_new_udp_flows_a_second_for_longer_than_its_ports_last() {
 }
 
 #[test]
-fn ports_to_the_own_host_stay_in_their_range_and_a_shortage_is_told_at_once() {
+fn a_host_without_spare_ports_keeps_its_own_and_tells_of_a_shortage_at_once() {
     needs_root!();
     allow_many_files();
-    let cluster = Cluster::up("os", 1);
+    let cluster = Cluster::hosts("os", 1);
+    cluster.must(cluster.lab.set_sysctl("n1", "net/ipv4/ip_local_port_range", "1024 60999"));
+    cluster.must(cluster.lab.form());
     let task = cluster.shells("pool", &[]).remove(0);
     cluster.must(cluster.lab.open_port(PORT));
     let (listener, server) = (listen(&cluster, "n1"), (cluster.lab.addr("n1"), PORT).into());

@@ -17,7 +17,7 @@ use super::snapshot::{Snapshot, is_called};
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) host: String,
-    port: u16,
+    pub(super) port: u16,
     pub(super) protocol: Protocol,
 }
 
@@ -198,7 +198,7 @@ fn screen(
     if !bans.is_empty() {
         return blocked(
             format!("the cluster's deny list has {bans}{whose}"),
-            format!("deny rm {bans}"),
+            format!("deny rm --all {bans}"),
         );
     }
     if let Some(entry) = endpoint.deny_from.iter().find(has) {

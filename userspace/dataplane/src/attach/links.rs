@@ -164,7 +164,7 @@ impl Links {
     ) -> Result<Attached, LoadError> {
         let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
         let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
-        offloads::turn_lro_off(&self.pins, uplink);
+        offloads::turn_lro_off(&self.hooks.pins, uplink);
         let (xdp, new_xdp) = match mode.filter(|_| !uplink.is_l3) {
             Some(mode) => self.xdp.attach(&self.ebpf, (mode, must), uplink)?,
             None => ("off", false),

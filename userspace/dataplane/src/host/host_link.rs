@@ -105,8 +105,9 @@ impl Routed {
     }
 }
 
+/// It is in the local table, which comes before all rules that route by source address.
 fn route(link: u32, network: IpNetwork, preferred_source: Option<IpAddr>) -> RouteMessage {
-    match network {
+    let mut route = match network {
         IpNetwork::V4(network) => {
             let mut route = RouteMessageBuilder::<Ipv4Addr>::new().scope(RouteScope::Link);
             if let Some(IpAddr::V4(source)) = preferred_source {
@@ -121,5 +122,7 @@ fn route(link: u32, network: IpNetwork, preferred_source: Option<IpAddr>) -> Rou
             }
             route.destination_prefix(network.ip(), network.prefix()).output_interface(link).build()
         }
-    }
+    };
+    route.header.table = libc::RT_TABLE_LOCAL;
+    route
 }

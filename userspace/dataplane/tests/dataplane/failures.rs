@@ -96,25 +96,25 @@ fn what_was_detached_is_attached_again() {
             dataplane.apply(&plan(1, 2, &[task(7, 1), task(8, 2)])).await.unwrap();
             assert_eq!(dataplane.resync().await.unwrap(), 0);
             let attached = || {
-                ["eth0", "shoal-vx", "shvtask7", "lo"].map(|interface| {
+                ["eth0", "shoal-vx", "shvtask7", "lo", "shoal0", "shoal0-peer"].map(|interface| {
                     let filters = format!("tc filter show dev {interface} ingress 2>/dev/null");
                     let filters = host.ns.sh(&format!("{filters} || true"));
                     programs_on(interface).len() + filters.matches("direct-action").count()
                 })
             };
-            assert_eq!(attached(), [1; 4]);
+            assert_eq!(attached(), [1; 6]);
 
             let links = host.pin_dir().join("links");
             for link in names(&links) {
                 crate::common::bpf::detach(&links.join(link)).unwrap();
             }
-            host.ns.sh("for i in eth0 shoal-vx shvtask7 lo; do \
+            host.ns.sh("for i in eth0 shoal-vx shvtask7 lo shoal0 shoal0-peer; do \
                         tc qdisc del dev $i clsact 2>/dev/null || true; done");
-            assert_eq!(attached(), [0; 4]);
+            assert_eq!(attached(), [0; 6]);
             assert!(!host.ns.sh("ip link show eth0").contains("prog/xdp"));
 
-            assert_eq!(dataplane.resync().await.unwrap(), 5);
-            assert_eq!(attached(), [1; 4]);
+            assert_eq!(dataplane.resync().await.unwrap(), 7);
+            assert_eq!(attached(), [1; 6]);
             assert!(host.ns.sh("ip link show eth0").contains("prog/xdp"));
             assert_eq!(dataplane.resync().await.unwrap(), 0);
         });
@@ -248,7 +248,7 @@ fn a_process_killed_at_any_moment_leaves_what_the_next_one_repairs() {
         assert_eq!(interfaces.matches("shv").count(), 1, "{interfaces}");
         assert_eq!(interfaces.matches("shoal-vx").count(), 1, "{interfaces}");
         let links = names(&host.pin_dir().join("links"));
-        assert_eq!(links.len(), if clsact { 0 } else { 5 }, "{links:?}");
+        assert_eq!(links.len(), if clsact { 0 } else { 7 }, "{links:?}");
     }
 }
 
