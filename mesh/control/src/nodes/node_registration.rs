@@ -35,7 +35,7 @@ pub(crate) fn register(draft: &mut Draft<'_>, request: &SessionRequest) {
             addr.parse() != Ok(source) && node.data_path_addr.parse().is_ok_and(is_hidden);
         node.nat_addr = if is_translated { source.to_string() } else { String::new() };
     }
-    let returned_at = node.silent_since().map_or(node.returned_at(), |_| draft.now());
+    let returned_at = if node.silent_since().is_some() { draft.now() } else { node.returned_at() };
     node.status = Some(NodeStatus {
         state: NodeState::Ready.into(),
         returned_at_ns: returned_at.nanos(),

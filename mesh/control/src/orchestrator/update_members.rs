@@ -18,6 +18,8 @@ use crate::members::Unavailable;
 
 /// A member that crashes sooner after its start is taken to be in a crash loop.
 const PROVEN: Duration = Duration::from_secs(60);
+/// If its restart does not run after this long, the update repairs it.
+const RECOVERY: Duration = Duration::from_secs(60);
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The unavailable members, if the update must mind them before it replaces this slot's task.
@@ -33,9 +35,9 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     pub(super) fn next_member(&mut self, next: K, unavailable: &Unavailable) -> Option<K> {
         let versions = self.outdated_versions();
         let most = self.config().slots_at_once();
-        let may_go = |slot: K| match self.is_recovering(slot) {
-            true => unavailable.has_room_beside(slot.number(), most),
-            false => unavailable.may_stop(slot.number(), most),
+        let may_go = |slot: K| match self.recovers_until(slot) {
+            Some(_) => unavailable.has_room_beside(slot.number(), most),
+            None => unavailable.may_stop(slot.number(), most),
         };
         let broken = BTreeSet::from_iter(unavailable.broken());
         let repairs = self.slots.holders().find(|(slot, holder)| {
@@ -52,12 +54,21 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             && self.before_update(UpdateState::Updating).is_some()
     }
 
-    /// Whether a slot's task is the restart of a member that had proven itself.
-    fn is_recovering(&self, slot: K) -> bool {
-        let [.., old, new] = &self.tasks_of(slot)[..] else { return false };
-        is_wanted(new)
-            && old.spec_version == new.spec_version
-            && was_proven(old, created(new, self.draft.now()))
+    /// Until when a slot's task may take to restart a member that had proven itself.
+    fn recovers_until(&self, slot: K) -> Option<Timestamp> {
+        let [.., old, new] = &self.tasks_of(slot)[..] else { return None };
+        let (now, is_restart) = (self.draft.now(), old.spec_version == new.spec_version);
+        let until = created(new, now) + RECOVERY;
+        (is_wanted(new) && is_restart && was_proven(old, created(new, now)) && now < until)
+            .then_some(until)
+    }
+
+    /// When a member will next be available, or in need of repair, if nothing else changes.
+    pub(super) fn next_change(&self, unavailable: &Unavailable) -> Option<Timestamp> {
+        let broken = BTreeSet::from_iter(unavailable.broken());
+        let slots = self.slots.holders().filter(|(slot, _)| broken.contains(&slot.number()));
+        let recoveries = slots.filter_map(|(slot, _)| self.recovers_until(slot));
+        recoveries.chain(unavailable.next_steady()).min()
     }
 
     /// Stores which members the update waits for, and looks again when one of them changes.

@@ -49,7 +49,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
             members = members.or_else(|| self.unavailable_members(slot));
             if let Some(unavailable) = &mut members {
                 let Some(member) = self.next_member(slot, unavailable) else {
-                    self.slots.update_at = unavailable.next_steady();
+                    self.slots.update_at = self.next_change(unavailable);
                     return self.await_members(Some(unavailable));
                 };
                 unavailable.note_stopped(member.number());

@@ -48,7 +48,9 @@ fn timestamps(object: &mut Object) -> Vec<&mut u64> {
     let mut all = Vec::new();
     let meta = match object {
         Object::Node(node) => {
-            all.extend(node.status.as_mut().map(|it| &mut it.silent_since_ns));
+            if let Some(status) = &mut node.status {
+                all.extend([&mut status.silent_since_ns, &mut status.returned_at_ns]);
+            }
             &mut node.meta
         }
         Object::Service(service) => {

@@ -226,3 +226,15 @@ fn a_member_on_a_node_that_has_just_returned_does_not_count_as_available() {
     bed.report(&bed.live("web")[2].clone(), TaskState::Failed);
     assert_eq!(run(&mut bed, &[]), 2);
 }
+
+#[test]
+fn members_whose_restarts_never_run_are_repaired_after_a_minute() {
+    let mut bed = members(3);
+    bed.live_through(60_000, &[], &[]);
+    for task in &bed.live("web")[..2] {
+        bed.report(task, TaskState::Failed);
+    }
+    release(&mut bed, "fixed");
+    bed.live_through(61_000, &[], &[]);
+    assert!(bed.live("web").iter().any(|task| has_version(task, "fixed")));
+}
