@@ -101,8 +101,17 @@ impl VolumeReport {
     /// the shortest names: long ones are generated.
     #[must_use]
     pub fn of(volumes: &[Volume]) -> Self {
+        Self::starting_at(volumes, 0)
+    }
+
+    /// The same, beginning with the n-th stamped volume. If not even those fit, a node reports them
+    /// in turns, because no task starts on a copy whose stamp the managers have not seen.
+    #[must_use]
+    pub fn starting_at(volumes: &[Volume], nth: usize) -> Self {
         let mut named: Vec<_> = volumes.iter().filter(|volume| !volume.anonymous).collect();
         named.sort_by_key(|volume| (volume.stamp.is_none(), volume.name.len(), &volume.name));
+        let stamped = named.partition_point(|volume| volume.stamp.is_some());
+        named[..stamped].rotate_left(nth % stamped.max(1));
         let (mut report, mut bytes) = (Self::default(), 0);
         for (count, volume) in named.into_iter().enumerate() {
             let stamp = volume.stamp.as_ref();
@@ -157,5 +166,12 @@ mod tests {
         let report = VolumeReport::of(&volumes);
         assert!(report.truncated && report.local[0] == "data");
         assert!(prost::Message::encoded_len(&report) <= 64 << 10);
+
+        volumes.iter_mut().for_each(|it| it.stamp = Some(<_>::default()));
+        let mut reported = std::collections::BTreeSet::new();
+        for _ in 0..12 {
+            reported.extend(VolumeReport::starting_at(&volumes, reported.len()).stamps.into_keys());
+        }
+        assert_eq!(reported.len(), 5_002);
     }
 }

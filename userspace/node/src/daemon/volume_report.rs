@@ -23,13 +23,15 @@ pub fn watch(runtimes: Runtimes) -> watch::Receiver<Option<VolumeReport>> {
 }
 
 async fn poll(runtimes: Runtimes, sender: watch::Sender<Option<VolumeReport>>) -> End {
-    let mut changes = Runtimes::changes();
+    let (mut changes, mut next) = (Runtimes::changes(), 0);
     loop {
         let began = Instant::now();
         changes.mark_unchanged();
         match runtimes.volumes(false).await {
             Ok(volumes) => {
-                let report = Some(VolumeReport::of(&volumes));
+                let report = VolumeReport::starting_at(&volumes, next);
+                next = if report.truncated { next + report.stamps.len() } else { 0 };
+                let report = Some(report);
                 if *sender.borrow() != report {
                     sender.send_replace(report);
                 }
