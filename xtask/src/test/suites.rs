@@ -335,7 +335,7 @@ pub const SUITES: [Suite; 25] = [
 
 /// Tests of rotating suites that run every time: the README, Docker's tutorial, and some for each
 /// section of `docs/guarantees.md`.
-pub const CORE: [&str; 22] = [
+pub const CORE: [&str; 23] = [
     "a_task_that_hangs_or_responds_500_is_avoided_with_and_without_quorum",
     "a_clouds_balancer_loses_no_request_through_an_update_a_drain_and_a_reboot",
     "postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move",
@@ -358,6 +358,7 @@ pub const CORE: [&str; 22] = [
     "a_backup_of_a_running_manager_brings_the_cluster_back",
     "tasks_read_their_secrets_on_every_host_and_no_other_host_has_them",
     "no_request_fails_while_daemons_are_killed_and_upgraded_beside_tasks_of_both_kinds",
+    "the_hosts_firewall_and_the_filters_judge_a_task_at_its_own_node",
 ];
 
 /// The only reasons for which a test may skip itself, by their beginning. Each is a property of the
