@@ -68,7 +68,7 @@ impl Binding {
     fn on_datagram(&mut self, side: Side) {
         match side {
             Side::Client if self.phase == Self::NEW => {
-                self.sequence = self.sequence.wrapping_add(1)
+                self.sequence = self.sequence.wrapping_add(1);
             }
             Side::Client => self.phase = Self::CONFIRMED,
             Side::Task => {

@@ -53,7 +53,7 @@ fn searches() -> Vec<Case> {
         let case =
             rejected(started(case(Hook::IngressTc, name, &packet)), (&packet, FROM_CLIENT), mtu);
         // No query counts as unanswered.
-        let price = 20 * u64::from(COST) * (1 + u64::try_from(length).expect("it fits") / 256);
+        let price = 20 * u64::from(COST) * (1 + u64::from(length) / 256);
         let paid = Cache { debts: [Some(price), None, None], ..Cache::default() };
         SEGMENT.caches(case, Cache::default(), paid)
     };
