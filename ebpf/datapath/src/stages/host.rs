@@ -6,13 +6,14 @@
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
+    abi::Counter,
     handover::{conclude, reject, weight},
     hooks::host_tc::on_loopback,
     lb::{screening::Origin, select::opens},
-    nat::headers::{UPLINK, read},
+    nat::headers::{UPLINK, read_irregular},
     nat::icmp_echo,
     tunnel::{exit::leave_host, path_test},
-    wire::ip::{Family, ParseError},
+    wire::ip::{Family, Ip, ParseError},
     wire::layout::eth,
     wire::packet::{ANSWER, FROM_TASK, LOOPBACK, macs_in_words},
 };
@@ -34,21 +35,17 @@ pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict 
         return conclude(path_test::send(packet, tables), tables, add);
     }
     let way = way_of(packet);
+    // Plain packets get their own copy of the code. If both kinds shared one, the verifier would
+    // walk all of it once for each kind.
+    if let Ok(ip) = F::parse(packet) {
+        return conclude(judge(packet, (ip, way), tables, add), tables, add);
+    }
     // An answer's fragments are ours whatever their port.
     let network = if way == Way::Answer { 0 } else { UPLINK };
-    let (ip, error) = read::<F, _, _>(packet, network, tables);
-    let is_unjudged = way == Way::TaskOnLoopback;
-    let origin =
-        if is_unjudged || way == Way::TaskOnHostLink { Origin::Task } else { Origin::Host };
+    let (ip, error) = read_irregular::<F, _, _>(packet, network, tables);
     let decided = if error.is_none() {
-        let may_pass = !is_unjudged || !opens(packet, &ip);
-        match on_loopback(packet, (ip, origin), tables, add) {
-            (Verdict { action: Action::Pass, .. }, _) if !may_pass => {
-                reject(Reason::TcNoTask, 0, tables)
-            }
-            decided => decided,
-        }
-    } else if is_unjudged {
+        judge(packet, (ip, way), tables, add)
+    } else if way == Way::TaskOnLoopback {
         (Verdict::DROP, Reason::TaskMalformed)
     } else if error == Some(ParseError::Foreign)
         && let Some(config) = tables.config().filter(|config| config.node != 0)
@@ -59,6 +56,27 @@ pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict 
         (Verdict::PASS, Reason::HostForeign)
     };
     conclude(decided, tables, add)
+}
+
+/// Decides on a packet whose ports are known.
+#[inline(always)]
+fn judge<F: Family, P: Skb, T: Tables>(
+    packet: &mut P,
+    (ip, way): (Ip<F>, Way),
+    tables: &T,
+    add: Counter,
+) -> (Verdict, Reason) {
+    let origin = match way {
+        Way::TaskOnLoopback | Way::TaskOnHostLink => Origin::Task,
+        Way::Host | Way::Answer => Origin::Host,
+    };
+    let may_pass = way != Way::TaskOnLoopback || !opens(packet, &ip);
+    match on_loopback(packet, (ip, origin), tables, add) {
+        (Verdict { action: Action::Pass, .. }, _) if !may_pass => {
+            reject(Reason::TcNoTask, 0, tables)
+        }
+        decided => decided,
+    }
 }
 
 #[inline(never)] // its caller has no stack to spare
