@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// `None` if raw sockets are not allowed.
     fn open(target: SocketAddr) -> Option<SynProbe> {
@@ -138,7 +138,7 @@ mod tests {
             let target = server.local_addr().unwrap();
             let Some(probe) = open(target) else { return };
             // The first poll sends the SYN. The next comes after TCP's longest delay of an ACK.
-            let mut answered = std::pin::pin!(probe.run(Instant::now() + PATIENCE));
+            let mut answered = std::pin::pin!(probe.run(Instant::now() + TIMEOUT));
             assert!(futures::poll!(&mut answered).is_pending());
             let listener = SockRef::from(&server);
             listener.set_read_timeout(Some(Duration::from_millis(500))).unwrap();
@@ -157,7 +157,7 @@ mod tests {
             server.bind(&address.into()).unwrap();
             let target = local_addr(&server).unwrap();
             let Some(probe) = open(target) else { return };
-            let refused = probe.run(Instant::now() + PATIENCE).await;
+            let refused = probe.run(Instant::now() + TIMEOUT).await;
             assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
             server.listen(0).unwrap();
             let _queued = TcpStream::connect(target).unwrap();
