@@ -1577,6 +1577,9 @@ pub struct NodeStatus {
     /// When it last became ready after it had been silent, by the leader's clock.
     #[prost(uint64, tag = "10")]
     pub returned_at_ns: u64,
+    /// Its daemon has started, and has yet to report which members of clustered services still run.
+    #[prost(bool, tag = "11")]
+    pub members_unchecked: bool,
 }
 /// The newest certificate that the cluster gave to a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7211,6 +7214,9 @@ pub struct SessionRequest {
     /// The address from which the call came. The manager sets it, whatever the node has sent.
     #[prost(string, tag = "7")]
     pub source_addr: ::prost::alloc::string::String,
+    /// The daemon has started, and has yet to report which members of clustered services still run.
+    #[prost(bool, tag = "8")]
+    pub members_unchecked: bool,
 }
 /// A session's messages. The first assignments are the complete set, later ones are changes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7577,6 +7583,9 @@ pub struct HeartbeatRequest {
     /// Set in a session's first heartbeat, and whenever it has changed.
     #[prost(message, optional, tag = "10")]
     pub volumes: ::core::option::Option<VolumeReport>,
+    /// As in the session's request.
+    #[prost(bool, tag = "11")]
+    pub members_unchecked: bool,
 }
 /// The names of a node's volumes, without the anonymous ones.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -265,6 +265,12 @@ impl Node {
         crate::time::Timestamp(self.status.as_ref().map_or(0, |status| status.returned_at_ns))
     }
 
+    /// Whether its members of clustered services may have ended while its daemon was down.
+    #[must_use]
+    pub fn has_unchecked_members(&self) -> bool {
+        self.status.as_ref().is_some_and(|status| status.members_unchecked)
+    }
+
     /// What keeps it from running new tasks, as it said last.
     #[must_use]
     pub fn obstacle(&self) -> Obstacle {

@@ -91,6 +91,13 @@ pub enum Input {
         /// What it is.
         obstacle: Obstacle,
     },
+    /// A node whose daemon has started has reported which of its members still run.
+    MembersChecked {
+        /// The session.
+        session_id: String,
+        /// Node id of the caller's certificate.
+        caller: String,
+    },
     /// A node reports which hosts its probes reach.
     Reachability {
         /// The session.
@@ -366,6 +373,9 @@ impl Control {
             Input::Obstacle { session_id, caller, obstacle } => {
                 let dispatcher = self.roles.dispatcher_mut();
                 return dispatcher.obstacle(draft, &session_id, &caller, obstacle);
+            }
+            Input::MembersChecked { session_id, caller } => {
+                return self.roles.dispatcher_mut().members_checked(draft, &session_id, &caller);
             }
             Input::Reachability { session_id, caller, report } => {
                 let dispatcher = self.roles.dispatcher_mut();

@@ -25,6 +25,8 @@ enum Availability {
     Available,
     /// It runs, and is available from this instant on.
     Young(Timestamp),
+    /// Its node's daemon has started, and has not reported yet whether it survived.
+    Unchecked,
     /// Its node has not been heard of lately, so it may or may not run.
     NodeSilent,
     /// It fails its readiness check, but may still vote: all members fail without a quorum.
@@ -40,7 +42,7 @@ impl Availability {
         let node = draft.node(&task.node_id);
         // An update watches its own tasks, as its config says.
         let started_at = Timestamp(if task.by_update { 0 } else { task.running_at_ns });
-        // A node that has rebooted is ready before it has reported that its tasks have ended.
+        // A member that was cut off needs a moment to rejoin the others.
         let steady_at = node.map_or(started_at, |it| it.returned_at().max(started_at)) + STEADY;
         if !is_wanted(task) {
             Self::Exited
@@ -52,6 +54,8 @@ impl Availability {
             Self::NotRunning
         } else if node.is_some_and(|node| node.state() != NodeState::Ready) {
             Self::NodeSilent
+        } else if node.is_some_and(|node| node.has_unchecked_members()) {
+            Self::Unchecked
         } else if steady_at > draft.now() {
             Self::Young(steady_at)
         } else {
@@ -61,13 +65,14 @@ impl Availability {
 
     /// Whether stopping the member takes something from its service.
     fn serves(self) -> bool {
-        matches!(self, Self::Available | Self::Young(_) | Self::NodeSilent | Self::NotReady)
+        self <= Self::NotReady
     }
 
     fn words(self) -> &'static str {
         match self {
             Self::Available => "available",
             Self::Young(_) => "only just back",
+            Self::Unchecked => "its node's daemon is starting",
             Self::NotReady => "not ready",
             Self::NotRunning => "not running",
             Self::NodeSilent | Self::NodeDown => "its node is not Ready",

@@ -151,7 +151,11 @@ impl TaskLoop {
 
     async fn live(&mut self) -> End {
         self.advance(TaskState::Accepted, "accepted", 0);
-        let is_prepared = match self.run_state().await {
+        let run_state = self.run_state().await;
+        if matches!(run_state, RunState::Running { .. } | RunState::Created { .. }) {
+            self.sinks.reporter.set_in_doubt(&self.task.id, false);
+        }
+        let is_prepared = match run_state {
             RunState::Ended(exit) => return End::exited(exit),
             RunState::Running { pid } if self.status.state() >= TaskState::Running => {
                 self.advance(TaskState::Running, "started", pid);

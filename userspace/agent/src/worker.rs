@@ -92,6 +92,7 @@ impl Worker {
                 self.sinks.reporter.report(&task.id, status.clone());
             }
             if matches!(status.state(), TaskState::Starting | TaskState::Running) {
+                self.sinks.reporter.set_in_doubt(&task.id, task.has_identity());
                 self.sinks.measured.expect(&task);
                 // Other nodes may ask before the task's loop runs.
                 self.sinks.conditions.set(&task.id, Findings::recall(&status).condition());

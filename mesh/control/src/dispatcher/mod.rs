@@ -328,6 +328,13 @@ impl Dispatcher {
         }
     }
 
+    /// A node has reported which of its members still run. Counts only from its own session.
+    pub(crate) fn members_checked(&self, draft: &mut Draft<'_>, session_id: &str, caller: &str) {
+        if self.sessions.node(session_id).is_some_and(|node| &*node == caller) {
+            node_registration::has_checked_members(draft, caller);
+        }
+    }
+
     /// Takes a report. Returns `None` if the report must wait for room. Its answer comes from a
     /// later [`begin`](Self::begin) or [`fill`](Self::fill) then.
     pub(crate) fn statuses(

@@ -42,6 +42,7 @@ pub(crate) fn session(stated: SessionRequest) -> Result<SessionRequest, Invalid>
         data_path_addr: stated.data_path_addr,
         addr: stated.addr,
         source_addr: stated.source_addr,
+        members_unchecked: stated.members_unchecked,
     })
 }
 

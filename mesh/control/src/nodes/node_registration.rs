@@ -41,6 +41,7 @@ pub(crate) fn register(draft: &mut Draft<'_>, request: &SessionRequest) {
         returned_at_ns: returned_at.nanos(),
         addr,
         obstacle: request.obstacle,
+        members_unchecked: request.members_unchecked,
         ..NodeStatus::default()
     });
     data_path::take(draft, &node);
@@ -62,6 +63,15 @@ pub(crate) fn meets(draft: &mut Draft<'_>, node_id: &str, obstacle: Obstacle) {
     if node.obstacle() != obstacle {
         let mut node = Node::clone(node);
         node.status.get_or_insert_default().set_obstacle(obstacle);
+        draft.put(node);
+    }
+}
+
+/// Stores that a node has reported which of its members still run.
+pub(crate) fn has_checked_members(draft: &mut Draft<'_>, node_id: &str) {
+    if let Some(node) = draft.node(node_id).filter(|node| node.has_unchecked_members()) {
+        let mut node = Node::clone(node);
+        node.status.get_or_insert_default().members_unchecked = false;
         draft.put(node);
     }
 }

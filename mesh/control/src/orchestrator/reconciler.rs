@@ -35,7 +35,7 @@ pub(crate) struct Reconciler<K> {
 }
 
 /// The fate of a node's tasks; its state, which says whether they count as stopped; and whether it
-/// is silent, and so may return.
+/// is silent, and so may return, or has yet to report on its members.
 type NodeView = (Fate, NodeState, bool);
 
 /// The view of a node on which all is well.
@@ -43,8 +43,9 @@ const WELL: NodeView = (Fate::Stays, NodeState::Ready, false);
 
 fn view_of(store: &Store, id: &str) -> NodeView {
     let node = store.node(id);
-    let is_silent = node.is_some_and(|node| node.silent_since().is_some());
-    (Fate::of_node(store, id), node.map_or(NodeState::Down, |node| node.state()), is_silent)
+    let is_awaited =
+        node.is_some_and(|it| it.silent_since().is_some() || it.has_unchecked_members());
+    (Fate::of_node(store, id), node.map_or(NodeState::Down, |node| node.state()), is_awaited)
 }
 
 impl<K: SlotKey> Reconciler<K> {

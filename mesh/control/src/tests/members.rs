@@ -6,7 +6,7 @@ use std::time::Duration;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::write::Write;
 use shoal_api::{
-    BeginVolumeMove, NodeAvailability, ServiceSpec, Task, TaskState, UpdateState,
+    BeginVolumeMove, NodeAvailability, ServiceSpec, SessionRequest, Task, TaskState, UpdateState,
     UpdateVolumeLocationRequest,
 };
 
@@ -15,8 +15,8 @@ use super::replicated::{change_leader, obey};
 use super::silence::with_volume;
 use super::update::{config, force, status};
 use super::volumes::mounts;
-use super::{Bed, spec};
-use crate::Refusal;
+use super::{Bed, session, spec};
+use crate::{Input, Refusal};
 
 /// `web` has a member with its own volume on each of these many nodes.
 pub(super) fn members(count: u32) -> Bed {
@@ -225,6 +225,47 @@ fn a_member_on_a_node_that_has_just_returned_does_not_count_as_available() {
     // Only now does the node report that its reboot has ended the task.
     bed.report(&bed.live("web")[2].clone(), TaskState::Failed);
     assert_eq!(run(&mut bed, &[]), 2);
+}
+
+/// A new daemon opens the node's session, and has not looked at its tasks yet.
+fn start_daemon(bed: &mut Bed, node: &str) {
+    let request =
+        SessionRequest { node_id: node.into(), members_unchecked: true, ..<_>::default() };
+    bed.step(vec![Input::SessionOpened {
+        session_id: session(node),
+        caller: node.into(),
+        request,
+    }]);
+}
+
+fn check_members(bed: &mut Bed, node: &str) {
+    bed.step(vec![Input::MembersChecked { session_id: session(node), caller: node.into() }]);
+}
+
+#[test]
+fn a_member_does_not_count_until_its_rebooted_node_has_reported_on_it_however_long_that_takes() {
+    let mut bed = members(3);
+    let (tasks, node) = (bed.wanted("web"), lose_last(&mut bed));
+    release(&mut bed, "typo");
+    start_daemon(&mut bed, &node);
+    bed.live_through(30_000, &[], &[]);
+    assert_eq!(bed.wanted("web"), tasks);
+    assert!(bed.service("web").member_wait().unwrap().contains("its node's daemon is starting"));
+    bed.report(&bed.live("web")[2].clone(), TaskState::Failed);
+    check_members(&mut bed, &node);
+    assert_eq!(run(&mut bed, &[]), 2);
+}
+
+#[test]
+fn an_update_goes_on_once_a_restarted_daemon_has_found_its_member_running() {
+    let mut bed = members(3);
+    let (tasks, node) = (bed.wanted("web"), bed.nodes_of("web").pop().unwrap());
+    start_daemon(&mut bed, &node);
+    release(&mut bed, "2");
+    bed.live_through(30_000, &[], &[]);
+    assert_eq!(bed.wanted("web"), tasks);
+    check_members(&mut bed, &node);
+    assert_ne!(bed.wanted("web"), tasks);
 }
 
 #[test]

@@ -32,6 +32,8 @@ struct Shared {
 struct Entry {
     status: TaskStatus,
     acknowledged: bool,
+    /// The task is a member that an earlier daemon left, and no manager knows yet if it survived.
+    is_in_doubt: bool,
 }
 
 impl Reporter {
@@ -39,9 +41,23 @@ impl Reporter {
     pub(crate) fn report(&self, task_id: &str, mut status: TaskStatus) {
         shorten(&mut status.err);
         shorten(&mut status.message);
-        let entry = Entry { status, acknowledged: false };
-        self.shared.tasks.lock().insert(task_id.to_owned(), entry);
+        let mut tasks = self.shared.tasks.lock();
+        let is_in_doubt = tasks.get(task_id).is_some_and(|entry| entry.is_in_doubt);
+        tasks.insert(task_id.to_owned(), Entry { status, acknowledged: false, is_in_doubt });
         self.shared.news.notify_one();
+    }
+
+    /// Sets whether a task's status is only what an earlier daemon stored. The doubt also ends when
+    /// a manager acknowledges the task's end.
+    pub(crate) fn set_in_doubt(&self, task_id: &str, is_in_doubt: bool) {
+        if let Some(entry) = self.shared.tasks.lock().get_mut(task_id) {
+            entry.is_in_doubt = is_in_doubt;
+        }
+    }
+
+    /// Whether the managers may take a member for running that has ended.
+    pub(crate) fn has_doubts(&self) -> bool {
+        self.shared.tasks.lock().values().any(|entry| entry.is_in_doubt)
     }
 
     /// Forgets a removed task.
@@ -87,6 +103,7 @@ impl Reporter {
                 && Some(&entry.status) == update.status.as_ref()
             {
                 entry.acknowledged = true;
+                entry.is_in_doubt &= !entry.status.state().is_terminal();
             }
         }
         self.shared.acknowledged.notify_one();
@@ -129,6 +146,18 @@ mod tests {
         reporter.acknowledge(&second);
         reporter.start_over();
         assert_eq!(reporter.batch().await, second);
+    }
+
+    #[tokio::test]
+    async fn a_lost_task_is_in_doubt_until_a_manager_has_acknowledged_its_end() {
+        let reporter = Reporter::default();
+        reporter.report("t", status(TaskState::Running));
+        reporter.set_in_doubt("t", true);
+        reporter.acknowledge(&reporter.batch().await);
+        reporter.report("t", status(TaskState::Failed));
+        assert!(reporter.has_doubts());
+        reporter.acknowledge(&reporter.batch().await);
+        assert!(!reporter.has_doubts());
     }
 
     #[tokio::test]

@@ -201,6 +201,7 @@ impl Session {
     /// One session with one manager. `served` tells whether assignments arrived.
     async fn attend(&mut self, addr: &str, channel: Channel, served: &mut bool) -> Ended {
         self.request.set_obstacle(*self.obstacles.seen.borrow());
+        self.request.members_unchecked = self.reporter.has_doubts();
         let (client, start, stream) = match open(channel.clone(), self.request.clone()).await {
             Ok(opened) => opened,
             Err(ended) => return ended,
@@ -209,6 +210,7 @@ impl Session {
 
         let heartbeat = Heartbeat {
             kernel: self.kernel.clone(),
+            reporter: self.reporter.clone(),
             credentials: self.credentials.clone(),
             obstacles: self.obstacles.seen.clone(),
             engine_warning: self.obstacles.warning.clone(),

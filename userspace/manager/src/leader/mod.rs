@@ -239,6 +239,12 @@ impl<P: Platform> Leader<P> {
                         let (session_id, caller) = (session_id.clone(), caller.clone());
                         self.inputs.push(Input::Obstacle { session_id, caller, obstacle });
                     }
+                    if !request.members_unchecked
+                        && store.node(&caller).is_some_and(|node| node.has_unchecked_members())
+                    {
+                        let (session_id, caller) = (session_id.clone(), caller.clone());
+                        self.inputs.push(Input::MembersChecked { session_id, caller });
+                    }
                     if let Some(report) = report.filter(|it| it.encoded_len() <= REACHABILITY_BYTES)
                     {
                         let (session_id, caller) = (session_id.clone(), caller.clone());

@@ -17,6 +17,7 @@ use super::call::{Ended, MISSED, answer, refused};
 use crate::data_path::Paths;
 use crate::executor::host::Runtimes;
 use crate::kernel::Kernel;
+use crate::leader::reporter::Reporter;
 use crate::peers::Peers;
 
 /// Between heartbeats, whatever a manager says: no node is to flood it.
@@ -34,6 +35,7 @@ pub(crate) enum RestartNotice {
 /// What heartbeats tell of.
 pub(super) struct Heartbeat {
     pub(super) kernel: Kernel,
+    pub(super) reporter: Reporter,
     pub(super) credentials: Credentials,
     pub(super) obstacles: watch::Receiver<Obstacle>,
     pub(super) engine_warning: watch::Receiver<Option<&'static str>>,
@@ -106,6 +108,7 @@ impl Heartbeat {
                 reachability: self.peers.report(),
                 restarts,
                 volumes: volumes.clone(),
+                members_unchecked: self.reporter.has_doubts(),
             };
             match answer(client.heartbeat(request)).await {
                 Ok(Ok(answered)) => {

@@ -25,14 +25,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a start may take. A node must not look ready for ever while it starts no task.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Keeps the node ready until it is dropped. The managers learn nothing new about the node, and its
-/// assignments are ignored.
+/// Keeps the node ready until it is dropped. The managers learn only that the node's tasks may
+/// have ended, and its assignments are ignored.
 ///
 /// Does nothing if the last start failed after this call: a daemon in a crash loop is not ready.
 pub fn hold_session(config: &Config) -> impl Future<Output = ()> + use<> {
     let request = SessionRequest {
         node_id: config.node_id.clone(),
         instance: config.instance.clone(),
+        members_unchecked: true,
         ..SessionRequest::default()
     };
     let marker = config.state_dir.join(STARTING);
@@ -71,7 +72,11 @@ async fn keep(
 async fn hold(channel: Channel, request: SessionRequest) -> Result<Infallible, Ended> {
     let (mut client, start, mut stream) = open(channel, request).await?;
     let mut ticks = every(start.heartbeat_period_ns);
-    let heartbeat = HeartbeatRequest { session_id: start.session_id, ..Default::default() };
+    let heartbeat = HeartbeatRequest {
+        session_id: start.session_id,
+        members_unchecked: true,
+        ..Default::default()
+    };
     loop {
         tokio::select! {
             _ = ticks.tick() => drop(answer(client.heartbeat(heartbeat.clone())).await?.map_err(refused)?),

@@ -38,11 +38,11 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     ("RenewRequest", Checked, "csr"),
     // Dispatcher
     ("SessionRequest", Checked, "node_id data_path_addr"),
-    ("SessionRequest", Stated, "instance addr obstacle"),
+    ("SessionRequest", Stated, "instance addr obstacle members_unchecked"),
     ("SessionRequest", Ignored, "source_addr"),
     ("SessionRequest", Nested, "description"),
     ("HeartbeatRequest", Checked, "session_id issuer_digest"),
-    ("HeartbeatRequest", Stated, "held_index obstacle restarts"),
+    ("HeartbeatRequest", Stated, "held_index obstacle restarts members_unchecked"),
     ("HeartbeatRequest", Nested, "kernel reachability volumes"),
     ("VolumeReport", Stated, "local remote truncated stamps"),
     ("Reachability", Stated, "reached unreachable"),
