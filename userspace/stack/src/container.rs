@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use shoal_api::{ContainerSpec, DnsConfig, HealthConfig, Privileges, Ulimit};
 
 use crate::at::{Error, Note};
-use crate::fields::Fields;
+use crate::fields::{Fields, ignored};
 use crate::node::{Node, Value};
 use crate::{devices, units};
 
@@ -49,7 +49,7 @@ pub(crate) fn read(
         oom_score_adj: fields.number("oom_score_adj")?.unwrap_or_default(),
         healthcheck: health(fields)?,
         devices: devices::read(fields, notes),
-        privileges: privileges(fields, notes),
+        privileges: privileges(fields, notes)?,
         open_stdin: fields.truth("stdin_open")?.unwrap_or_default(),
         // These refer to other sections of the file; the caller adds them.
         mounts: Vec::new(),
@@ -84,14 +84,39 @@ fn user(text: &str) -> String {
     }
 }
 
-/// Swarm ignores `security_opt`, so an option that some runtime cannot honour is no error. A custom
-/// seccomp profile is one of those.
-fn privileges(fields: &mut Fields<'_>, notes: &mut Vec<Note>) -> Option<Privileges> {
+/// Swarm ignores `security_opt`. Here an option applies or is refused, unless the task is no less
+/// restricted without it.
+fn privileges(fields: &mut Fields<'_>, notes: &mut Vec<Note>) -> Result<Option<Privileges>, Error> {
+    const KEY: &str = "security_opt";
     let mut privileges = Privileges::default();
-    fields.each_usable("security_opt", notes, |node| {
-        privileges.set(node.as_text().unwrap_or_default()).map_err(str::to_owned)
-    });
-    (!privileges.is_default()).then_some(privileges)
+    for node in fields.items(KEY) {
+        let Some(option) = node.as_text() else {
+            return Err(fields.fault(KEY, node, "write NAME:VALUE, without a blank"));
+        };
+        match privileges.set(option) {
+            Ok(()) => {}
+            Err(help) if restricts_nothing(option) => {
+                notes.push(ignored(&format!("{}: {KEY}", fields.what()), node, help));
+            }
+            Err(help) => {
+                let why = format!("{option:?} cannot be applied: remove it, and {help}");
+                return Err(fields.fault(KEY, node, why));
+            }
+        }
+    }
+    Ok((!privileges.is_default()).then_some(privileges))
+}
+
+/// Whether a security option of Docker or Podman is empty, or only grants something.
+fn restricts_nothing(option: &str) -> bool {
+    let (name, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
+    matches!(
+        (name, value.trim()),
+        (_, "unconfined")
+            | ("", "")
+            | ("credentialspec" | "unmask" | "writable-cgroups", _)
+            | ("label", "nested")
+    )
 }
 
 /// Variables with their values. A name alone had its chance to get one, and takes that of the image

@@ -130,6 +130,15 @@ impl<'n> Fields<'n> {
         items.map(text).collect()
     }
 
+    /// The items of a list. Anything else is a list of one.
+    pub(crate) fn items(&mut self, key: &'static str) -> &'n [Node] {
+        match self.take(key) {
+            None => &[],
+            Some(Node { value: Value::List(items), .. }) => items,
+            Some(node) => std::slice::from_ref(node),
+        }
+    }
+
     /// The items of a list that `read` can use. Each of the others is ignored, with a note.
     pub(crate) fn each_usable<T>(
         &mut self,
@@ -137,13 +146,8 @@ impl<'n> Fields<'n> {
         notes: &mut Vec<Note>,
         mut read: impl FnMut(&Node) -> Result<T, String>,
     ) -> Vec<T> {
-        let items = match self.take(key) {
-            None => &[][..],
-            Some(Node { value: Value::List(items), .. }) => items,
-            Some(node) => std::slice::from_ref(node),
-        };
         let mut usable = Vec::new();
-        for node in items {
+        for node in self.items(key) {
             match read(node) {
                 Ok(item) => usable.push(item),
                 Err(why) => notes.push(ignored(&format!("{}: {key}", self.what), node, why)),
@@ -188,25 +192,38 @@ impl<'n> Fields<'n> {
         })
     }
 
-    /// Like [`Self::end`], for the parts in which Docker allows any key.
-    pub(crate) fn end_with_note(self, notes: &mut Vec<Note>) {
-        notes.extend(self.end().err().map(|error| error.at.note(error.what)));
+    /// Like [`Self::end`], for the parts in which Docker allows any key. Only a misspelled one is
+    /// an error, and the others get a note.
+    pub(crate) fn end_with_notes(self, notes: &mut Vec<Note>) -> Result<(), Error> {
+        for (key, node) in self.unknown() {
+            let error = self.invalid(key, node);
+            if shoal_api::suggest::nearest(key, &self.asked).is_some() {
+                return Err(error);
+            }
+            notes.push(error.at.note(error.what));
+        }
+        Ok(())
     }
 
     /// # Errors
     /// There are keys that nobody asked for.
     pub(crate) fn end(self) -> Result<(), Error> {
+        self.unknown().next().map_or(Ok(()), |(key, node)| Err(self.invalid(key, node)))
+    }
+
+    fn unknown(&self) -> impl Iterator<Item = (&String, &Node)> {
         let known = |key: &str| key.starts_with("x-") || self.asked.contains(&key);
-        let Some((key, node)) = self.map.iter().find(|(key, _)| !known(key)) else {
-            return Ok(());
-        };
-        let is_of_deploy = self.asked.contains(&"deploy") && DEPLOY_KEYS.contains(&&**key);
+        self.map.iter().filter(move |(key, _)| !known(key))
+    }
+
+    fn invalid(&self, key: &str, node: &Node) -> Error {
+        let is_of_deploy = self.asked.contains(&"deploy") && DEPLOY_KEYS.contains(&key);
         let help = match shoal_api::suggest::nearest(key, &self.asked) {
             _ if is_of_deploy => "move it under `deploy:`".to_owned(),
             Some(near) => format!("did you mean '{near}'?"),
             None => "remove it, or prefix it with x- if it is for other programs".to_owned(),
         };
-        Err(node.at.error(format!("{}: '{key}' is not a valid key here: {help}", self.what)))
+        node.at.error(format!("{}: '{key}' is not a valid key here: {help}", self.what))
     }
 }
 

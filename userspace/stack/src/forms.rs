@@ -119,11 +119,7 @@ pub(crate) fn service(name: &str, node: &mut Node, origin: &Origin<'_>) -> Resul
     }
     each(map, "ports", |node, text| ports::long(node, text, &what, origin.budget))?;
     each(map, "volumes", |node, text| {
-        let unknown = |option: &str| {
-            let note = format!("{what}: volumes: the option {option:?} is ignored: use ro or rw");
-            origin.note(node.at.note(note));
-        };
-        let long = volumes::long(node, text, unknown);
+        let long = volumes::long(node, text);
         Ok(vec![long.map_err(|why| node.at.error(format!("{what}: volumes: {why}")))?])
     })?;
     if let Some(Node { value: Value::List(mounts), .. }) = map.get_mut("volumes") {

@@ -4,7 +4,7 @@
 
 use std::ops::RangeInclusive;
 
-use shoal_api::{PortConfig, Protocol, PublishMode, Words as _, address};
+use shoal_api::{PortConfig, Protocol, PublishMode, Words as _, address, suggest};
 
 use crate::at::{Error, Note};
 use crate::budget::Budget;
@@ -102,11 +102,14 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
         text => number(text),
     })?;
     let protocol = fields.word("protocol", Protocol::WORDS)?.unwrap_or_default();
-    // Docker takes any other word for the default.
-    let mode = fields.word("mode", PublishMode::WORDS).unwrap_or_else(|error| {
-        notes.push(error.at.note(format!("{}: defaulting to ingress", error.what)));
-        None
-    });
+    // Docker takes any other word for the default, which opens the port on every node.
+    let mode = match fields.word("mode", PublishMode::WORDS) {
+        Err(error) if !node.text_of("mode").is_some_and(resembles_host) => {
+            notes.push(error.at.note(format!("{}: defaulting to ingress", error.what)));
+            None
+        }
+        mode => mode?,
+    };
     let ip = fields.read("host_ip", |text| address::host_ip(text).map_err(|it| it.to_string()))?;
     let note = node.text_of("host_ip").and_then(|ip| ip_note(node, ip, what));
     // Once for a whole range.
@@ -125,6 +128,10 @@ pub(crate) fn port(node: &Node, what: &str, notes: &mut Vec<Note>) -> Result<Por
         host_ip: ip.flatten().map(Into::into),
         ..PortConfig::default()
     })
+}
+
+fn resembles_host(mode: &str) -> bool {
+    mode.to_ascii_lowercase().contains("host") || suggest::nearest(mode, ["host"]).is_some()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use shoal_api::{
 
 use crate::at::{At, Error, Note};
 use crate::budget::Budget;
-use crate::fields::Fields;
+use crate::fields::{Fields, ignored};
 use crate::names::{IMAGE_LABEL, NAMESPACE_LABEL, scoped};
 use crate::node::{Map, Node, Value};
 use crate::{container, deploy, devices, ports, positions, units, volumes};
@@ -132,6 +132,7 @@ pub(crate) fn read(
         ));
     }
     fields.refuse(REFUSED)?;
+    refuse_confinement(&mut fields)?;
     let mut container = container::read(&mut fields, image, notes)?;
     container.devices.extend(devices::gpus(&mut fields)?);
     container.labels.insert(NAMESPACE_LABEL.to_owned(), scope.stack.to_owned());
@@ -182,6 +183,22 @@ pub(crate) fn read(
         notes.push(positions::nearest(node, warning.keys).note(format!("{what}: {warning}")));
     }
     Ok(Service { spec, on_all_addresses, after, completes: false, at: node.at.clone() })
+}
+
+/// Swarm ignores `network_mode`. Where it confines the task's traffic, that would give it egress.
+fn refuse_confinement(fields: &mut Fields<'_>) -> Result<(), Error> {
+    let Some(node) = fields.take("network_mode") else { return Ok(()) };
+    let mode = node.as_text().unwrap_or_default();
+    let cause = match mode.split_once(':') {
+        None if mode == "none" => "the task would have network access",
+        Some(("service" | "container", _)) => "the task's traffic would bypass that container",
+        _ => return Ok(()),
+    };
+    let why = format!(
+        "{mode:?} is not supported, and {cause}: remove the key, and to block egress, attach the \
+         service only to networks with `internal: true`"
+    );
+    Err(fields.fault("network_mode", node, why))
 }
 
 /// A service without an image is valid only with the backends of its label.
@@ -263,15 +280,21 @@ fn mounts(
         scope.budget.take(volume.map_or(0, Node::bytes), &node.at)?;
         mounts.push(volumes::mount(node, what, scope.stack, scope.volumes, notes)?);
     }
-    // Swarm ignores this key, so one that cannot be mounted as it is written is left out.
-    fields.each_usable("tmpfs", notes, |node| {
-        let mount = volumes::tmpfs(node.as_text().unwrap_or_default())?;
+    // Swarm ignores this key, and so writes to the disk what was meant for memory.
+    let what = format!("{what}: tmpfs");
+    for node in fields.items("tmpfs").iter().filter(|node| node.as_text() != Some("")) {
+        let read = volumes::tmpfs(node.as_text().unwrap_or_default());
+        let (mount, options) = read.map_err(|why| fields.fault("tmpfs", node, why))?;
         if mounts.iter().any(|other| other.target == mount.target) {
-            return Err("another mount has that target".to_owned());
+            notes.push(ignored(&what, node, "another mount has that target"));
+            continue;
+        }
+        if !options.is_empty() {
+            let (target, options) = (&mount.target, options.join(","));
+            notes.push(node.at.note(format!("{what}: {target:?} is mounted without {options:?}")));
         }
         mounts.push(mount);
-        Ok(())
-    });
+    }
     mounts.sort_by(|one, other| one.target.cmp(&other.target));
     Ok(mounts)
 }
@@ -301,7 +324,7 @@ fn files(
             gid: file.read_unless_empty("gid", units::number)?.unwrap_or_default(),
             mode: file.read("mode", units::mode)?,
         });
-        file.end_with_note(notes);
+        file.end_with_notes(notes)?;
     }
     references.sort_by(|one, other| (&one.name, &one.target).cmp(&(&other.name, &other.target)));
     Ok(references)

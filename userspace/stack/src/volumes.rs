@@ -12,13 +12,18 @@ use crate::node::{Map, Node};
 use crate::objects;
 use crate::units;
 
+/// A key that is often indented one level too far, where Docker ignores it.
+const MISPLACED: &[(&str, &str)] = &[("read_only", "move it up one level, beside `target`")];
+
+/// Options that a tmpfs can do without: it is no less restricted then.
+const TMPFS_IGNORED: [&str; 7] =
+    ["atime", "dev", "noatime", "nodiratime", "relatime", "strictatime", "suid"];
+
 /// The short form as the long one.
-///
-/// * `unknown` - is told of each option that means nothing. Docker ignores those.
 ///
 /// # Errors
 /// One sentence about what is wrong.
-pub(crate) fn long(node: &Node, text: &str, unknown: impl Fn(&str)) -> Result<Node, String> {
+pub(crate) fn long(node: &Node, text: &str) -> Result<Node, String> {
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, options) = match parts[..] {
         [target] => ("", target, ""),
@@ -41,7 +46,8 @@ pub(crate) fn long(node: &Node, text: &str, unknown: impl Fn(&str)) -> Result<No
             option if BindPropagation::WORDS.iter().any(|(word, _)| *word == option) => {
                 propagation = option;
             }
-            _ => unknown(option),
+            // Docker ignores it, and a misspelled `ro` would leave the mount writable.
+            _ => return Err(format!("{option:?} is not a mount option: use ro, rw or nocopy")),
         }
     }
     let mut long = Node::map(
@@ -124,17 +130,19 @@ pub(crate) fn mount(
         mount.non_recursive = bind.word("recursive", &recursive)?.unwrap_or_default();
         bind.ignore(&[("create_host_path", "the directory must exist on the task's node")], notes);
         bind.text("selinux")?;
-        bind.end_with_note(notes);
+        bind.refuse(MISPLACED)?;
+        bind.end_with_notes(notes)?;
     }
     if let Some(mut volume) = fields.part("volume")? {
         mount.no_copy = volume.truth("nocopy")?.unwrap_or_default();
         mount.subpath = volume.text("subpath")?.unwrap_or_default().to_owned();
-        volume.end_with_note(notes);
+        volume.refuse(MISPLACED)?;
+        volume.end_with_notes(notes)?;
     }
     if let Some(mut tmpfs) = fields.part("tmpfs")? {
         mount.tmpfs_size_bytes = tmpfs.bytes("size")?.unwrap_or_default();
         mount.tmpfs_mode = tmpfs.read("mode", units::mode)?;
-        tmpfs.end_with_note(notes);
+        tmpfs.end_with_notes(notes)?;
     }
     fields.end()?;
     source.clone_into(&mut mount.source);
@@ -150,28 +158,44 @@ pub(crate) fn mount(
     Ok(mount)
 }
 
-/// `/run`, or `/run:size=64m,mode=1770`.
+/// `/run`, or `/run:size=64m,mode=1770`, and the options that the mount does without.
 ///
 /// # Errors
 /// One sentence about what is wrong.
-pub(crate) fn tmpfs(text: &str) -> Result<Mount, String> {
+pub(crate) fn tmpfs(text: &str) -> Result<(Mount, Vec<&str>), String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     if !target.starts_with('/') {
         return Err("the path must be absolute".to_owned());
     }
     let mut mount =
         Mount { r#type: MountType::Tmpfs.into(), target: target.to_owned(), ..Mount::default() };
+    let (mut ignored, mut has_owner) = (Vec::new(), false);
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
             Some(("size", size)) => mount.tmpfs_size_bytes = units::bytes(size)?,
             Some(("mode", mode)) => mount.tmpfs_mode = Some(units::mode(&format!("0{mode}"))?),
             None if option == "ro" => mount.read_only = true,
             // What every tmpfs of a task has.
-            None if matches!(option, "rw" | "nosuid" | "nodev" | "noexec") => {}
+            None if matches!(option, "defaults" | "rw" | "nosuid" | "nodev" | "noexec") => {}
+            Some(("uid" | "gid", id)) => {
+                has_owner |= id != "0";
+                ignored.push(option);
+            }
+            None if TMPFS_IGNORED.contains(&option) => ignored.push(option),
+            None if option == "exec" => {
+                return Err("a tmpfs mount cannot have 'exec': remove the option, or mount a \
+                            volume with driver_opts {type: tmpfs, device: tmpfs}"
+                    .to_owned());
+            }
             _ => return Err(format!("'{option}' is not a tmpfs option: use size and mode")),
         }
     }
-    Ok(mount)
+    if has_owner && mount.tmpfs_bits() & 0o007 != 0o007 {
+        return Err("a tmpfs mount belongs to root, so its mode would lock out that uid or gid: \
+                    use mode=1777"
+            .to_owned());
+    }
+    Ok((mount, ignored))
 }
 
 #[cfg(test)]
@@ -183,7 +207,7 @@ mod tests {
 
     fn short(text: &str) -> Result<String, String> {
         let node = Node::text(&At::new(&Arc::from("f"), 1), text);
-        long(&node, text, |_| ()).map(|node| crate::print::yaml(&node).replace('\n', "|"))
+        long(&node, text).map(|node| crate::print::yaml(&node).replace('\n', "|"))
     }
 
     #[test]
@@ -216,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_tmpfs_has_a_size_and_bits() {
-        let mount = tmpfs("/run:size=64m,mode=1770,noexec").unwrap();
+        let (mount, _) = tmpfs("/run:size=64m,mode=1770,noexec").unwrap();
         assert_eq!((mount.tmpfs_size_bytes, mount.tmpfs_mode), (64 << 20, Some(0o1770)));
         assert!(tmpfs("/run:colour=red").is_err() && tmpfs("/run:size=x").is_err());
     }

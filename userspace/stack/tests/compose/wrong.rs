@@ -114,6 +114,42 @@ fn a_wrong_key_or_value_is_told_with_its_line() {
 }
 
 #[test]
+fn a_protection_that_would_be_lost_is_refused() {
+    let bind = |more: &str| format!("volumes: [{{type: bind, source: /a, target: /b, {more}}}]");
+    for (more, expected) in [
+        ("network_mode: none", "network_mode: \"none\" is not supported, and the task would have"),
+        ("network_mode: service:vpn", "network_mode: \"service:vpn\" is not supported"),
+        ("network_mode: container:vpn", "network_mode: \"container:vpn\" is not supported"),
+        ("volumes: ['/a:/b:r0']", "volumes: \"r0\" is not a mount option: use ro"),
+        ("volumes: ['/a:/b:z,readonly']", "volumes: \"readonly\" is not a mount option"),
+        (&bind("bind: {read_only: true}"), "volumes: bind: read_only: move it up one level"),
+        (&bind("bind: {a: 1, recursiv: disabled}"), "volumes: bind: 'recursiv' is not a valid"),
+        ("volumes: [{target: /a, volume: {sub_path: b}}]", "volumes: volume: 'sub_path' is not"),
+        ("volumes: [{target: /a, volume: {read_only: true}}]", "volumes: volume: read_only: move"),
+        ("volumes: [{type: tmpfs, target: /a, tmpfs: {sise: 1m}}]", "volumes: tmpfs: 'sise' is"),
+        (
+            "security_opt: [seccomp=own.json]",
+            "security_opt: \"seccomp=own.json\" cannot be applied: remove it, and set a profile",
+        ),
+        ("security_opt: ['apparmor:own']", "security_opt: \"apparmor:own\" cannot be applied"),
+        ("security_opt: [no-new-privilege]", "security_opt: \"no-new-privilege\" cannot be"),
+        ("security_opt: [no-new-privileges: true]", "security_opt: write NAME:VALUE, without"),
+        ("tmpfs: /run:exec", "tmpfs: a tmpfs mount cannot have 'exec'"),
+        ("tmpfs: /run:uid=9,mode=700", "tmpfs: a tmpfs mount belongs to root"),
+        ("tmpfs: /run:mod=700", "tmpfs: 'mod=700' is not a tmpfs option"),
+        ("tmpfs: run", "tmpfs: the path must be absolute"),
+        ("ports: [{target: 80, mode: hots}]", "ports: mode: 'hots' is not one of ingress, host"),
+        ("ports: [{target: 80, mode: localhost}]", "ports: mode: 'localhost' is not one of"),
+    ] {
+        service(more, &format!("a.yml:4: service web: {expected}"));
+    }
+    service(
+        "secrets: [{source: key, mod: 0400}]\nsecrets: {key: {external: true}}",
+        "a.yml:4: secrets: 'mod' is not a valid key here: did you mean 'mode'?",
+    );
+}
+
+#[test]
 fn variables_and_other_services_must_be_there() {
     service(
         "hostname: ${NAME:?call it something}",
