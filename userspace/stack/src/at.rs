@@ -11,12 +11,15 @@ pub struct At {
     file: Arc<str>,
     /// From 1; 0 means the file as a whole.
     line: usize,
+    /// A variable that the text here lacks: it is not set, and has no default. The position follows
+    /// its text through long forms and merges, so only what is deployed in the end is judged.
+    pub(crate) unset: Option<Arc<str>>,
 }
 
 impl At {
     /// A line, from 1, or the whole file for 0.
     pub(crate) fn new(file: &Arc<str>, line: usize) -> Self {
-        Self { file: Arc::clone(file), line }
+        Self { file: Arc::clone(file), line, unset: None }
     }
 
     /// The line, from 1.

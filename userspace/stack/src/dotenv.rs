@@ -25,7 +25,7 @@ pub(crate) fn read(
     let (mut rest, mut number) = (text, 0);
     while !rest.is_empty() {
         number += 1;
-        let (at, here) = (At::new(file, number), rest);
+        let (mut at, here) = (At::new(file, number), rest);
         let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
         rest = after;
         let line = line.trim();
@@ -40,7 +40,6 @@ pub(crate) fn read(
                 at.error(format!("'{name}' is not a valid variable name: write NAME=value"))
             );
         }
-        let filled = |text: &str| variables.interpolate(text, &at);
         let value = match value.trim_start().chars().next().filter(|c| ['"', '\''].contains(c)) {
             Some(quote) => {
                 // It may have several lines.
@@ -51,12 +50,17 @@ pub(crate) fn read(
                 number += inner[..end].matches('\n').count();
                 rest = inner[end..].split_once('\n').map_or("", |(_, after)| after);
                 let value = inner[..end].replace("\r\n", "\n");
-                if quote == '"' { filled(&unescaped(&value)) } else { Ok(value) }
+                match quote {
+                    '"' => variables.interpolate(&unescaped(&value), &mut at),
+                    _ => Ok(value),
+                }
             }
-            None => filled(value.split(" #").next().unwrap_or_default().trim()),
+            None => {
+                variables.interpolate(value.split(" #").next().unwrap_or_default().trim(), &mut at)
+            }
         }?;
         budget.take(value.len(), &at)?;
-        variables.add(name, value);
+        variables.add(name, value, at);
     }
     Ok(())
 }
@@ -219,5 +223,24 @@ mod tests {
         assert_eq!(read, [("A", Some("\"1\" # x"), 1), ("B", None, 3), ("C", Some(" $A"), 4)]);
         let error = lines(&file, "A B=1").unwrap_err().to_string();
         assert_eq!(error, "web.env:1: 'A B' is not a valid variable name: write NAME=value");
+    }
+
+    #[test]
+    fn a_value_passes_on_the_variable_that_it_lacks() {
+        let environment = |name: &str| (name == "OWN").then(|| "/srv".to_owned());
+        let (mut variables, file) = (Variables::new(&environment), Arc::from(".env"));
+        let text = "DATA=$ROOT/data\nOWN=$ROOT/own\nWHOLE=/srv\nEMPTY=$ROOT\n";
+        read(&file, text, &mut variables, &Budget::default()).unwrap();
+        let lacking = |text: &str| {
+            let mut at = At::new(&file, 1);
+            variables.interpolate(text, &mut at).unwrap();
+            at.unset
+        };
+        for text in ["$DATA", "${DATA:-/srv}", "$EMPTY/etc"] {
+            assert_eq!(lacking(text).as_deref(), Some("ROOT"), "{text}");
+        }
+        for text in ["$OWN", "$WHOLE", "${EMPTY:-/srv}"] {
+            assert_eq!(lacking(text), None, "{text}");
+        }
     }
 }

@@ -3,8 +3,9 @@
 //! Source: `docker/cli`, cli/compose/template; compose-spec, 12-interpolation.md. Where they
 //! differ, `$TAG-alpine` is the variable TAG and `-alpine`, and defaults may hold variables.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::at::{At, Error, Note};
 
@@ -19,7 +20,8 @@ pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// The user's environment, and what `.env` adds to it.
 pub(crate) struct Variables<'a> {
     environment: Lookup<'a>,
-    file: BTreeMap<String, String>,
+    /// Each value with its position, which names the variable that it lacks.
+    file: BTreeMap<String, (String, At)>,
     /// Asked for without a default, where nobody knows them, with the place of the first question.
     unset: RefCell<BTreeMap<String, At>>,
 }
@@ -30,24 +32,45 @@ impl<'a> Variables<'a> {
     }
 
     /// Adds one of the file's. The environment counts more.
-    pub(crate) fn add(&mut self, name: &str, value: String) {
-        self.file.insert(name.to_owned(), value);
+    pub(crate) fn add(&mut self, name: &str, value: String, at: At) {
+        self.file.insert(name.to_owned(), (value, at));
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {
-        (self.environment)(name).or_else(|| self.file.get(name).cloned())
+        (self.environment)(name).or_else(|| self.file.get(name).map(|(value, _)| value.clone()))
     }
 
-    /// Puts the variables into a text.
+    /// Puts the variables into a text, and records in its position if one is not set.
     ///
     /// # Errors
     /// It is malformed, or a variable that it requires is not set.
-    pub(crate) fn interpolate(&self, text: &str, at: &At) -> Result<String, Error> {
-        let get = |name: &str| self.get(name);
-        let unset = |name: &str| {
-            self.unset.borrow_mut().entry(name.to_owned()).or_insert_with(|| at.clone());
+    pub(crate) fn interpolate(&self, text: &str, at: &mut At) -> Result<String, Error> {
+        let lacking = OnceCell::new();
+        // A value of the file may itself have been made of a variable that is not set.
+        let inherit = |name: &str| {
+            let own = self.file.get(name).filter(|_| (self.environment)(name).is_none());
+            if let Some(unset) = own.and_then(|(_, at)| at.unset.as_ref()) {
+                lacking.get_or_init(|| Arc::clone(unset));
+            }
         };
-        interpolate(text, &get, &unset, 0).map_err(|why| at.error(why))
+        let get = |name: &str| {
+            let value = self.get(name)?;
+            // An empty value may yet give way to a default.
+            if !value.is_empty() {
+                inherit(name);
+            }
+            Some(value)
+        };
+        let empty = |name: &str| {
+            inherit(name);
+            if self.get(name).is_none() {
+                lacking.get_or_init(|| Arc::from(name));
+                self.unset.borrow_mut().entry(name.to_owned()).or_insert_with(|| at.clone());
+            }
+        };
+        let filled = interpolate(text, &get, &empty, 0).map_err(|why| at.error(why))?;
+        at.unset = lacking.into_inner();
+        Ok(filled)
     }
 
     /// Variables that stand for nothing.
@@ -62,14 +85,14 @@ impl<'a> Variables<'a> {
 
 /// Puts variables into a text.
 ///
-/// * `unset` - is told of those without value and default.
+/// * `empty` - is told of those that are unset or empty, and have no default.
 ///
 /// # Errors
 /// One sentence about what is wrong.
 fn interpolate(
     text: &str,
     get: Lookup<'_>,
-    unset: &dyn Fn(&str),
+    empty: &dyn Fn(&str),
     depth: usize,
 ) -> Result<String, String> {
     if depth > DEPTH_MAX {
@@ -85,7 +108,7 @@ fn interpolate(
             rest = after;
         } else if let Some(inner) = rest.strip_prefix('{') {
             let end = closing(inner).ok_or("'${' has no '}': write '$$' for a dollar sign")?;
-            out.push_str(&braced(&inner[..end], get, unset, depth)?);
+            out.push_str(&braced(&inner[..end], get, empty, depth)?);
             rest = &inner[end + 1..];
         } else {
             let (name, after) = rest.split_at(name_length(rest));
@@ -94,7 +117,7 @@ fn interpolate(
                     "a '$' does not begin a variable here: write '$$' for a dollar sign".into()
                 );
             }
-            out.push_str(&value(name, get, unset));
+            out.push_str(&value(name, get, empty));
             rest = after;
         }
         if out.len() > BYTES_MAX {
@@ -105,11 +128,12 @@ fn interpolate(
     Ok(out)
 }
 
-fn value(name: &str, get: Lookup<'_>, unset: &dyn Fn(&str)) -> String {
-    get(name).unwrap_or_else(|| {
-        unset(name);
-        String::new()
-    })
+fn value(name: &str, get: Lookup<'_>, empty: &dyn Fn(&str)) -> String {
+    let value = get(name).unwrap_or_default();
+    if value.is_empty() {
+        empty(name);
+    }
+    value
 }
 
 fn name_length(text: &str) -> usize {
@@ -146,7 +170,7 @@ fn is_literal(default: &str, get: Lookup<'_>) -> bool {
 fn braced(
     text: &str,
     get: Lookup<'_>,
-    unset: &dyn Fn(&str),
+    empty: &dyn Fn(&str),
     depth: usize,
 ) -> Result<String, String> {
     let (name, rest) = text.split_at(name_length(text));
@@ -155,10 +179,10 @@ fn braced(
         None => (false, rest),
     };
     let set = get(name).filter(|value| !(counts_empty && value.is_empty()));
-    let interpolate = |text: &str| interpolate(text, get, unset, depth + 1);
+    let interpolate = |text: &str| interpolate(text, get, empty, depth + 1);
     match (rest.chars().next(), rest.get(1..).unwrap_or_default()) {
         _ if name.is_empty() => {}
-        (None, _) if !counts_empty => return Ok(value(name, get, unset)),
+        (None, _) if !counts_empty => return Ok(value(name, get, empty)),
         (Some('-'), default) => {
             let default = || match is_literal(default, get) {
                 true => Ok(default.to_owned()),

@@ -63,6 +63,21 @@ impl Node {
         self.get(key)?.as_text()
     }
 
+    /// Refuses an unset variable in the texts that say which data a task gets, or as which user.
+    ///
+    /// * `paths` - the keys of those texts, with a dot between levels.
+    pub(crate) fn require_variables(&self, what: &str, paths: &[&str]) -> Result<(), Error> {
+        for node in paths.iter().filter_map(|path| path.split('.').try_fold(self, Self::get)) {
+            if let Some(name) = &node.at.unset {
+                return Err(node.at.error(format!(
+                    "{what}: the variable {name} is not set: export it or add it to .env, or \
+                     write ${{{name}:-}} if it may be empty"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// What a copy of it takes, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         NODE_BYTES
@@ -96,11 +111,11 @@ impl Node {
     /// Changes every text below, this one included.
     pub(crate) fn each_text(
         &mut self,
-        change: &mut dyn FnMut(&mut String, &At) -> Result<(), Error>,
+        change: &mut dyn FnMut(&mut String, &mut At) -> Result<(), Error>,
     ) -> Result<(), Error> {
         match &mut self.value {
             Value::Null => Ok(()),
-            Value::Text(text) => change(text, &self.at),
+            Value::Text(text) => change(text, &mut self.at),
             Value::List(items) => items.iter_mut().try_for_each(|node| node.each_text(change)),
             Value::Map(map) => map.values_mut().try_for_each(|node| node.each_text(change)),
         }

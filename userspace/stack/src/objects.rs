@@ -215,6 +215,7 @@ pub(crate) fn volume(
     notes: &mut Vec<Note>,
 ) -> Result<(), Error> {
     let mut fields = Fields::of(node, format!("volume {key}"))?;
+    node.require_variables(fields.what(), &["name", "external.name", "driver_opts.device"])?;
     let (name, origin) = name(&mut fields, stack, key)?;
     mount.source = name;
     if origin == Origin::External {

@@ -133,6 +133,7 @@ pub(crate) fn read(
     }
     fields.refuse(REFUSED)?;
     refuse_confinement(&mut fields)?;
+    node.require_variables(&format!("{what}: user"), &["user"])?;
     let mut container = container::read(&mut fields, image, notes)?;
     container.devices.extend(devices::gpus(&mut fields)?);
     container.labels.insert(NAMESPACE_LABEL.to_owned(), scope.stack.to_owned());

@@ -110,6 +110,7 @@ pub(crate) fn mount(
 ) -> Result<Mount, Error> {
     let what = format!("{what}: volumes");
     let mut fields = Fields::of(node, &what)?;
+    node.require_variables(&what, &["source", "target", "volume.subpath"])?;
     let kind = fields.word("type", MountType::WORDS)?.unwrap_or(MountType::Volume);
     let source = fields.text("source")?.unwrap_or_default();
     let target = fields.text("target")?.unwrap_or_default();

@@ -184,6 +184,44 @@ fn variables_and_other_services_must_be_there() {
 }
 
 #[test]
+fn an_unset_variable_changes_neither_a_mount_nor_the_user() {
+    let volume = |more: &str| format!("volumes: ['v:/a']\nvolumes: {{v: {more}}}");
+    for (more, place) in [
+        ("volumes: ['${X}/:/data']", "4: service web: volumes"),
+        ("volumes: ['/srv/$X:/data']", "4: service web: volumes"),
+        ("volumes: ['/srv:/data:${X}']", "4: service web: volumes"),
+        ("volumes: ['${Y:-${X}}/etc:/data']", "4: service web: volumes"),
+        ("volumes: [{type: bind, source: '$X', target: /a}]", "4: service web: volumes"),
+        ("volumes: [{type: volume, source: '$X', target: /a}]", "4: service web: volumes"),
+        ("volumes: [{target: /a, volume: {subpath: '$X'}}]", "4: service web: volumes"),
+        (&volume("{name: '$X'}"), "5: volume v"),
+        (&volume("{external: {name: 'db$X'}}"), "5: volume v"),
+        (&volume("{driver_opts: {type: none, o: bind, device: '$X/'}}"), "5: volume v"),
+        ("user: '${X}:${X}'", "4: service web: user"),
+        ("user: $X", "4: service web: user"),
+    ] {
+        service(more, &format!("a.yml:{place}: the variable X is not set: export it"));
+        // An empty default and an empty value are the author's choice.
+        let text = format!("services:\n  web:\n    image: a\n    {more}\n");
+        read(&[&text.replace("${X}", "$X").replace("$X", "${X:-}")], &[]).unwrap();
+        read(&[&text], &[("X", "")]).unwrap();
+    }
+}
+
+#[test]
+fn an_unset_variable_counts_only_in_what_is_deployed() {
+    let base = "services:
+  web: {image: a, user: $X, volumes: ['$X/:/data']}
+  debug: {image: a, user: $X, profiles: [debug]}
+volumes: {unused: {name: $X}}";
+    let over = "services: {web: {user: web, volumes: ['/srv:/data']}}";
+    let (_, stack) = read(&[base, over], &[]).unwrap();
+    assert_eq!(container(&stack, "web").mounts[0].source, "/srv");
+    let over = "services: {web: {user: $X}}";
+    refused(&["services: {web: {image: a, user: web}}", over], "b.yml:1: service web: user: the");
+}
+
+#[test]
 fn files_are_checked_where_the_data_of_their_secrets_is_not() {
     let file = "services:\n  a:\n    image: a\nsecrets:\n  key: {file: ./key}\n";
     assert_eq!(checked(file), Ok(vec![]));
