@@ -28,7 +28,7 @@ use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::host::Runtimes;
 use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
 use crate::handshakes;
-use crate::host::eviction::{DiskMonitor, DiskPressure, Writer};
+use crate::host::eviction::{DiskMonitor, DiskPressure, TaskData, Writer};
 use crate::host::host_shutdown::{self, ShutdownSignal};
 use crate::host::obstacle::Obstacles;
 use crate::kernel::{Kernel, KernelError};
@@ -462,15 +462,16 @@ impl TaskLoop {
         let (eviction, id) = (Arc::clone(&self.eviction), self.task.id.clone());
         let runner = self.controller.runner();
         async move {
-            let directories = match runner {
-                Some(runner) => runner.writes_to().await,
-                None => Ok(Vec::new()),
+            let data = async {
+                let Some(runner) = runner else { return Ok(TaskData::default()) };
+                let has_volumes = !runner.anonymous_volumes().await?.is_empty();
+                runner.writes_to().await.map(|directories| TaskData { directories, has_volumes })
             };
-            let directories = directories.unwrap_or_else(|error| {
+            let data = data.await.unwrap_or_else(|error| {
                 tracing::warn!(task.id = %id, %error, "cannot find the task's writable layer");
-                Vec::new()
+                TaskData::default()
             });
-            eviction.evicted(&id, directories).await
+            eviction.evicted(&id, data).await
         }
     }
 
@@ -485,10 +486,9 @@ impl TaskLoop {
             sleep(backoff.next_delay()).await;
         }
         wait(&mut *self.controller, &self.task.id).await;
-        // What belongs in a named volume is not evicted, if it can be moved there.
+        // If this fails, the data stays, and the move is repeated after the task's end.
         let _ = self.try_rescue().await;
-        self.forget().await;
-        self.clean().await;
+        self.free_disk(pressure).await;
         drop(writer);
         end
     }

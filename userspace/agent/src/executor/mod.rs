@@ -120,7 +120,7 @@ pub trait Runner: Send + Sync {
     /// Directories of this host with all that the task writes and that goes with it.
     async fn writes_to(&self) -> Result<Vec<PathBuf>, ExecutorError>;
 
-    /// Those of them that hold its anonymous volumes, which stay after its end.
+    /// The directories of its anonymous volumes, which stay after its end.
     async fn anonymous_volumes(&self) -> Result<Vec<PathBuf>, ExecutorError> {
         Ok(Vec::new())
     }

@@ -131,7 +131,7 @@ fn path_of(directory: &OwnedFd) -> PathBuf {
 }
 
 /// Whether nothing is at a path, or an empty directory.
-pub(super) fn is_vacant(path: &Path) -> io::Result<bool> {
+pub(crate) fn is_vacant(path: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(found.is_dir() && fs::read_dir(path)?.next().is_none()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),

@@ -5,14 +5,18 @@
 //! is stopped with that reason, and its data is deleted. No task is evicted unless that frees
 //! enough. An ended task counts with its anonymous volumes. Named volumes outlive their tasks, so
 //! they do not count; nor does a disk without a Raft log.
+//!
+//! An anonymous volume may hold a database, and the largest task need not be the cause of the
+//! pressure. So a task with such a volume counts only if it has filled the disk by itself: the
+//! files that it has recently written take more than half of it.
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs;
+use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use rustix::fs::{StatVfs, statvfs};
@@ -29,6 +33,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const THRESHOLD_DIVISOR: u64 = 50;
 /// Upper limit of that threshold.
 const THRESHOLD_MAX: Usage = Usage { bytes: 1 << 30, files: 500_000 };
+/// A file that has not been written for so long is not what fills the disk.
+const RECENT: Duration = Duration::from_hours(1);
 /// What `stat` counts blocks in, whatever the file system's are.
 const BLOCK: u64 = 512;
 
@@ -70,8 +76,34 @@ impl fmt::Display for DiskPressure {
     }
 }
 
-/// Directories with the tasks' ephemeral data, by the tasks' ids.
-type Writers = Arc<Mutex<HashMap<String, Vec<PathBuf>>>>;
+/// What the eviction of a task would delete.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TaskData {
+    /// Where its files are.
+    pub(crate) directories: Vec<PathBuf>,
+    /// It has anonymous volumes, on whichever disk.
+    pub(crate) has_volumes: bool,
+}
+
+impl TaskData {
+    /// The usage that is held against the task.
+    fn blame(self, disk: &StatVfs, device: u64) -> Usage {
+        if !self.has_volumes {
+            return below(self.directories, device, |_| true);
+        }
+        let since = SystemTime::now() - RECENT;
+        let is_recent = |file: &Metadata| file.modified().is_ok_and(|time| time > since);
+        let recent = below(self.directories, device, is_recent);
+        let if_most = |taken: u64, size: u64| if taken > size / 2 { taken } else { 0 };
+        Usage {
+            bytes: if_most(recent.bytes, disk.f_blocks.saturating_mul(disk.f_frsize)),
+            files: if_most(recent.files, disk.f_files),
+        }
+    }
+}
+
+/// The tasks' ephemeral data, by the tasks' ids.
+type Writers = Arc<Mutex<HashMap<String, TaskData>>>;
 
 /// Monitors the disk until it is dropped.
 #[derive(Debug)]
@@ -94,7 +126,9 @@ impl DiskMonitor {
                 sleep(pause).await;
                 let begun = Instant::now();
                 let (state_dir, writers) = (state_dir.clone(), Arc::clone(&watched));
-                let look = tokio::task::spawn_blocking(move || look(&state_dir, &writers));
+                let look = tokio::task::spawn_blocking(move || {
+                    look(&state_dir, &statvfs(&state_dir).ok()?, &writers)
+                });
                 tell.send_replace(look.await.unwrap_or_default());
                 // Where nobody can be blamed, walking through all files must not keep a CPU
                 // busy.
@@ -106,14 +140,8 @@ impl DiskMonitor {
 
     /// Waits until a task has to end. It counts until the writer goes, which is for when its files
     /// are gone: else the next one would have to end for them.
-    ///
-    /// * `directories` - what it writes there goes with it.
-    pub(crate) async fn evicted(
-        &self,
-        task_id: &str,
-        directories: Vec<PathBuf>,
-    ) -> (DiskPressure, Writer) {
-        self.writers.lock().insert(task_id.to_owned(), directories);
+    pub(crate) async fn evicted(&self, task_id: &str, data: TaskData) -> (DiskPressure, Writer) {
+        self.writers.lock().insert(task_id.to_owned(), data);
         let writer = Writer { writers: Arc::clone(&self.writers), task_id: task_id.to_owned() };
         let mut most = self.most.clone();
         let is_it = |most: &Option<(String, DiskPressure)>| {
@@ -141,15 +169,15 @@ impl Drop for Writer {
 }
 
 /// The task that has to end, if one has to.
-fn look(state_dir: &Path, writers: &Writers) -> Option<(String, DiskPressure)> {
-    let lacking = lacking(&statvfs(state_dir).ok()?, 1)?;
+fn look(state_dir: &Path, disk: &StatVfs, writers: &Writers) -> Option<(String, DiskPressure)> {
+    let lacking = lacking(disk, 1)?;
     if !state_dir.join(LOG).exists() {
         return None;
     }
-    let disk = fs::metadata(state_dir).ok()?.dev();
+    let device = fs::metadata(state_dir).ok()?.dev();
     // Walking takes a while; tasks come and go meanwhile.
     let writers = writers.lock().clone();
-    let taken = writers.into_iter().map(|(id, directories)| (id, below(directories, disk)));
+    let taken = writers.into_iter().map(|(id, data)| (id, data.blame(disk, device)));
     choose(taken, lacking)
 }
 
@@ -176,8 +204,8 @@ fn choose(
     lacking: DiskPressure,
 ) -> Option<(String, DiskPressure)> {
     let (part, enough): (fn(&Usage) -> u64, _) = match lacking {
-        DiskPressure::Bytes(bytes) => (|taken| taken.bytes, bytes / 2),
-        DiskPressure::Files(files) => (|taken| taken.files, files / 2),
+        DiskPressure::Bytes(bytes) => (|taken| taken.bytes, bytes.div_ceil(2)),
+        DiskPressure::Files(files) => (|taken| taken.files, files.div_ceil(2)),
     };
     let (id, taken) = tasks.max_by_key(|(_, taken)| part(taken))?;
     let pressure = match lacking {
@@ -189,12 +217,14 @@ fn choose(
 
 /// Bytes that all below a directory takes of its disk; 0 if there is no such directory.
 pub(crate) fn bytes_below(directory: PathBuf) -> u64 {
-    fs::metadata(&directory).map_or(0, |found| below(vec![directory], found.dev()).bytes)
+    fs::metadata(&directory).map_or(0, |found| below(vec![directory], found.dev(), |_| true).bytes)
 }
 
 /// What all below some directories takes of a disk. Tasks nest directories as deep as they like: no
 /// call per level.
-fn below(mut directories: Vec<PathBuf>, disk: u64) -> Usage {
+///
+/// * `counts` - selects the files that are added up.
+fn below(mut directories: Vec<PathBuf>, disk: u64, counts: impl Fn(&Metadata) -> bool) -> Usage {
     let mut taken = Usage::default();
     while let Some(directory) = directories.pop() {
         // What goes away meanwhile, or has a path that is too long, does not count.
@@ -203,8 +233,10 @@ fn below(mut directories: Vec<PathBuf>, disk: u64) -> Usage {
             if found.dev() != disk {
                 continue;
             }
-            taken.bytes += found.blocks() * BLOCK;
-            taken.files += 1;
+            if counts(&found) {
+                taken.bytes += found.blocks() * BLOCK;
+                taken.files += 1;
+            }
             if found.is_dir() {
                 directories.push(entry.path());
             }
@@ -256,12 +288,48 @@ mod tests {
     }
 
     #[test]
+    fn a_task_with_anonymous_volumes_is_evicted_only_if_it_has_filled_the_disk() {
+        const MIB: u64 = 1 << 20;
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(LOG)).unwrap();
+        let writers = Writers::default();
+        let add = |id: &str, bytes: usize, has_volumes| {
+            let own = dir.path().join(id);
+            fs::create_dir(&own).unwrap();
+            fs::write(own.join("file"), vec![7; bytes]).unwrap();
+            writers.lock().insert(id.to_owned(), TaskData { directories: vec![own], has_volumes });
+        };
+        // The disk is one byte, or one inode, beyond its threshold.
+        let evicted = |bytes: u64, files: u64| {
+            let mut disk = statvfs("/").unwrap();
+            let free = |size: u64| (size / THRESHOLD_DIVISOR).saturating_sub(1);
+            (disk.f_frsize, disk.f_bavail, disk.f_blocks) = (1, free(bytes), bytes);
+            (disk.f_favail, disk.f_files) = (free(files), files);
+            look(dir.path(), &disk, &writers).map(|(id, _)| id)
+        };
+        add("database", 4 << 20, true);
+        assert_eq!(evicted(10 * MIB, 0), None);
+        assert_eq!(evicted(6 * MIB, 0).as_deref(), Some("database"));
+        assert_eq!(evicted(0, 100), None);
+        for number in 0..50 {
+            fs::write(dir.path().join(format!("database/{number}")), "").unwrap();
+        }
+        assert_eq!(evicted(0, 100).as_deref(), Some("database"));
+
+        let file = fs::File::open(dir.path().join("database/file")).unwrap();
+        file.set_modified(SystemTime::now() - 2 * RECENT).unwrap();
+        assert_eq!(evicted(6 * MIB, 0), None, "old data is not what fills the disk");
+        add("web", 1 << 20, false);
+        assert_eq!(evicted(6 * MIB, 0).as_deref(), Some("web"));
+    }
+
+    #[test]
     fn all_files_below_a_directory_count_however_deep() {
         let dir = tempfile::tempdir().unwrap();
         let deep = dir.path().join("a/".repeat(500));
         fs::create_dir_all(&deep).unwrap();
         let disk = fs::metadata(dir.path()).unwrap().dev();
-        let taken = |disk| below(vec![dir.path().into()], disk);
+        let taken = |disk| below(vec![dir.path().into()], disk, |_| true);
         let before = taken(disk);
         fs::write(deep.join("file"), vec![7; 1 << 20]).unwrap();
         let after = taken(disk);

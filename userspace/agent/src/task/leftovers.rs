@@ -1,8 +1,8 @@
 //! The anonymous volumes of a task that has ended.
 //!
-//! They stay while the task is in the history, unless a manager's disk needs the room. One that
+//! They stay while the task is in the history, unless they have filled a manager's disk. One that
 //! covered a part of a named volume is [moved there](crate::executor::stranded) before the task's
-//! successor is prepared.
+//! successor is prepared, and no eviction deletes its data.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::{RETRY, TaskLoop};
 use crate::backoff::Backoff;
 use crate::executor::ExecutorError;
-use crate::executor::stranded::{Outcome, Stranded};
+use crate::executor::stranded::{Outcome, Stranded, is_vacant};
+use crate::host::eviction::{DiskPressure, TaskData};
 use crate::task_state::desired_state::{DesiredState, reached};
 use crate::task_state::disk::created_at_ns;
 
@@ -138,23 +139,69 @@ impl TaskLoop {
         let (runner, mut desired) = (self.controller.runner(), self.desired.clone());
         let (eviction, id) = (self.eviction.clone(), self.task.id.clone());
         let evicted = async {
-            let volumes = runner?.anonymous_volumes().await.ok().filter(|it| !it.is_empty())?;
-            Some(eviction.evicted(&id, volumes).await)
+            let directories = runner?.anonymous_volumes().await.ok().filter(|it| !it.is_empty())?;
+            Some(eviction.evicted(&id, TaskData { directories, has_volumes: true }).await)
         };
         tokio::select! {
             biased;
             () = reached(&mut desired, DesiredState::Remove) => {}
-            Some((pressure, _writer)) = evicted => {
-                tracing::warn!(task.id = %id, "deleting an ended task's anonymous volumes: {pressure}");
-                self.forget().await;
-            }
+            Some((pressure, _writer)) = evicted => self.free_disk(pressure).await,
         }
         self.reached(DesiredState::Remove).await;
     }
+
+    /// Deletes what an evicted task has written, unless some of it belongs in another mount.
+    pub(super) async fn free_disk(&mut self, pressure: DiskPressure) {
+        if is_rescued(self.controller.stranded().await) {
+            tracing::warn!(task.id = %self.task.id, "deleting the task's files: {pressure}");
+            self.forget().await;
+        } else {
+            tracing::warn!(
+                task.id = %self.task.id,
+                "the task's anonymous volumes stay, because their data may belong in another \
+                 mount; export and remove them with `shoal volume`: {pressure}"
+            );
+        }
+        self.clean().await;
+    }
+}
+
+/// Whether it is certain that no data is left in the volumes that covered other mounts.
+fn is_rescued(stranded: Result<Vec<Stranded>, ExecutorError>) -> bool {
+    stranded.is_ok_and(|all| all.iter().all(|it| is_vacant(&it.files).unwrap_or(false)))
 }
 
 /// Whether the task's command has begun. One that never did has only its image's files.
 fn has_run(status: &TaskStatus) -> bool {
     use TaskState::{Complete, Failed, Running, Starting};
     status.pid != 0 || matches!(status.state(), Starting | Running | Complete | Failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn stranded_data_is_evicted_only_after_it_has_been_moved() {
+        let dir = tempfile::tempdir().unwrap();
+        let [files, root] = ["anonymous", "named"].map(|name| dir.path().join(name));
+        fs::create_dir(&files).and_then(|()| fs::write(files.join("rows"), "1")).unwrap();
+        let stranded = Stranded {
+            files,
+            source: "db".into(),
+            root: Some(root.clone()),
+            options: BTreeMap::new(),
+            path: "data".into(),
+            is_shared: false,
+        };
+        assert!(matches!(stranded.rescue("t"), Ok(Outcome::Left(_))));
+        assert!(!is_rescued(Ok(vec![stranded.clone()])));
+        fs::create_dir(&root).unwrap();
+        assert_eq!(stranded.rescue("t").unwrap(), Outcome::Moved);
+        assert!(is_rescued(Ok(vec![stranded])));
+        assert!(!is_rescued(Err(ExecutorError("the engine does not respond".into()))));
+    }
 }

@@ -228,7 +228,8 @@ impl Controller for NativeController {
     }
 
     fn runner(&self) -> Option<Box<dyn Runner>> {
-        Some(Box::new(runner::NativeRunner::new(self.dir.clone(), Arc::clone(&self.options))))
+        let (id, options) = (self.task.id.clone(), Arc::clone(&self.options));
+        Some(Box::new(runner::NativeRunner::new(id, self.dir.clone(), options)))
     }
 
     async fn inspect(&mut self) -> Result<RunState, ExecutorError> {

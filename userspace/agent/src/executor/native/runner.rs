@@ -10,11 +10,11 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures::future::join;
 use shoal_shim::exec::Exec;
-use shoal_shim::protocol::VOLUMES;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::volumes::Store;
 use super::{Options, failed};
 use crate::executor::{ExecutorError, Ran, Runner};
 
@@ -26,14 +26,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Runs commands in one task.
 #[derive(Debug)]
 pub(super) struct NativeRunner {
+    task_id: String,
     /// The task's directory.
     dir: PathBuf,
     options: Arc<Options>,
 }
 
 impl NativeRunner {
-    pub(super) fn new(dir: PathBuf, options: Arc<Options>) -> Self {
-        Self { dir, options }
+    pub(super) fn new(task_id: String, dir: PathBuf, options: Arc<Options>) -> Self {
+        Self { task_id, dir, options }
     }
 }
 
@@ -44,7 +45,7 @@ impl Runner for NativeRunner {
     }
 
     async fn anonymous_volumes(&self) -> Result<Vec<PathBuf>, ExecutorError> {
-        Ok(Vec::from_iter(Some(self.dir.join(VOLUMES)).filter(|dir| dir.exists())))
+        Ok(Store::new(&self.options.state_dir).anonymous_dirs(&self.task_id))
     }
 
     async fn run(&self, command: &[String]) -> Result<Ran, ExecutorError> {

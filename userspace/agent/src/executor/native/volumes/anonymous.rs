@@ -34,6 +34,12 @@ impl Store {
         })
     }
 
+    /// The directories of all that [`forget`](Self::forget) deletes.
+    pub(in crate::executor::native) fn anonymous_dirs(&self, task_id: &str) -> Vec<PathBuf> {
+        let owned = self.owned().filter(|(id, _)| id == task_id).map(|(_, name)| name);
+        self.names_in_task(task_id).into_iter().chain(owned).map(|name| self.dir(&name)).collect()
+    }
+
     /// Deletes the anonymous volumes of an ended task.
     pub(in crate::executor::native) async fn forget(
         &self,

@@ -111,6 +111,24 @@ async fn an_anonymous_volume_with_data_is_listed_and_stays_until_its_task_is_for
     assert_eq!((names().len(), task.read_dir().unwrap().count()), (0, 0));
 }
 
+#[test]
+fn a_tasks_anonymous_volumes_are_found_with_and_without_options() {
+    shoal_tests::needs_root!();
+    with_own_mounts(async || {
+        let (_dir, store) = store();
+        let options = [("type", "tmpfs"), ("device", "tmpfs")];
+        let mounts = [Mount::default(), volume("", "", &options), volume("named", "", &[])];
+        let mut paths = Vec::new();
+        for (number, mount) in mounts.iter().enumerate() {
+            paths.push(store.mount("t1", number, mount).await.unwrap().path);
+        }
+        let found = Vec::from_iter(store.anonymous_dirs("t1").iter().map(|dir| dir.join(DATA)));
+        assert_eq!(found, paths[..2]);
+        assert_eq!(store.anonymous_dirs("t2").len(), 0);
+        store.release("t1").await.unwrap();
+    });
+}
+
 #[tokio::test]
 async fn what_the_drivers_cannot_do_is_refused_and_creates_nothing() {
     let (_dir, store) = store();
