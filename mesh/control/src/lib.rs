@@ -67,7 +67,7 @@ pub use scheduler::schedule_alone;
 pub use service_status::service_statuses;
 pub use store::{Claim, Conflict, Store, Stored, Written};
 pub use volume_refusal::VolumeRefusal;
-pub use volumes::{check_volumes, stamp_orders};
+pub use volumes::{preview_volumes, stamp_orders};
 pub use writes::warnings::{network_warnings, service_warnings};
 
 #[cfg(test)]

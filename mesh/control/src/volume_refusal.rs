@@ -97,6 +97,13 @@ pub enum VolumeRefusal {
     )]
     Ambiguous { service: String, volume: String, nodes: String },
     #[error(
+        "service {service} cannot have several replicas, because it writes to volume {volume} on \
+         node {node}: others on that node would write to the same files, and the rest would get \
+         their node's own copy, which is empty at first. Keep one replica. If that is safe, as for \
+         a cache, set --volume-overlap allow or the label shoal.volume-overlap=allow"
+    )]
+    SeveralWriters { service: String, volume: String, node: String },
+    #[error(
         "service {service} is bound to volume {volume} on node {node}: first run `shoal volume \
          move {volume} NODE` (with --use-existing if NODE has the data), or `shoal volume \
          abandon {volume}` to continue without the data. \

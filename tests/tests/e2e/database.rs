@@ -223,11 +223,12 @@ fn postgres_loses_no_row_through_a_constraint_a_scale_a_restore_a_new_engine_and
     );
     step(
         "n2",
-        "shoal service scale -d db=2
+        "fails 'cannot have several replicas' shoal service scale -d db=2
+        shoal service update -d --volume-overlap allow --replicas 2 db
         soon prints 2/2 shoal service ls
         prints 'db.1 keeps running' shoal node update --availability drain n2
         shoal node update --availability active n2
-        shoal service scale -d db=1",
+        shoal service update -d --volume-overlap deny --replicas 1 db",
     );
 
     step("n3", "shoal backup --key-file key backup; shoal volume move --replace data n3");

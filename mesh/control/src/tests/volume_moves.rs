@@ -215,7 +215,7 @@ fn further_replicas_stay_off_an_outdated_copy() {
     let id = bed.begin_move(["n3", "n2"], ExistingCopy::Refuse).unwrap();
     bed.stop_unwanted("db");
     bed.act("n3", Action::CommitMove(id)).unwrap();
-    bed.scale(4);
+    bed.grow(4);
     let mut nodes = bed.nodes_of("db");
     nodes.sort();
     assert_eq!(nodes, ["n1", "n1", "n2", "n2"]);

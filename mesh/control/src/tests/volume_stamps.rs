@@ -235,7 +235,7 @@ fn a_foreign_volume_of_the_same_name_does_not_hold_up_a_service_on_another_node(
 #[test]
 fn other_replicas_do_not_wait_for_the_node_of_a_stopped_slot() {
     let mut bed = database();
-    bed.scale(2);
+    bed.grow(2);
     bed.set_availability("n3", NodeAvailability::Pause);
     let (service_id, action) = (bed.service("db").id, SlotAction::Stop.into());
     let stop = UpdateSlotRequest { service_id, slot: 1, action, force: false };

@@ -78,6 +78,12 @@ impl Bed {
         self.converge("db");
     }
 
+    /// Scales `db` beyond one replica, which its volume needs a permission for.
+    pub(super) fn grow(&mut self, replicas: u64) {
+        self.update("db", allow_overlap).unwrap();
+        self.scale(replicas);
+    }
+
     fn empty_starts(&self) -> usize {
         self.log.iter().filter(|line| line.contains("starts on a new, empty copy")).count()
     }
@@ -85,6 +91,10 @@ impl Bed {
 
 pub(super) fn mounts(spec: &mut ServiceSpec) -> &mut Vec<Mount> {
     &mut spec.task.as_mut().unwrap().container.as_mut().unwrap().mounts
+}
+
+fn allow_overlap(spec: &mut ServiceSpec) {
+    spec.labels.insert("shoal.volume-overlap".into(), "allow".into());
 }
 
 pub(super) fn constrain(spec: &mut ServiceSpec, constraints: &[&str]) {
@@ -163,7 +173,7 @@ fn each_slot_returns_to_its_own_volume_and_replicas_that_share_one_move() {
 #[test]
 fn scaling_back_to_one_keeps_the_task_with_the_data_even_while_it_restarts() {
     let mut bed = database();
-    bed.scale(3);
+    bed.grow(3);
     assert_eq!(bed.empty_starts(), 3);
     bed.end_task(TaskState::Failed);
     bed.scale(2);
@@ -175,7 +185,7 @@ fn scaling_back_to_one_keeps_the_task_with_the_data_even_while_it_restarts() {
 fn a_service_that_grows_keeps_one_slot_with_its_data_through_a_drain() {
     let mut bed = database();
     let task = bed.wanted("db");
-    bed.scale(2);
+    bed.grow(2);
     bed.set_availability("n3", NodeAvailability::Drain);
     bed.converge("db");
     bed.set_availability("n3", NodeAvailability::Active);
@@ -366,6 +376,66 @@ fn a_write_that_parts_a_task_from_its_data_is_refused() {
         let mut again = with_volume(name, 1);
         constrain(&mut again, &["node.id==n2"]);
         assert!(bed.create(again).unwrap_err().to_string().contains("exclude node n3"), "{name}");
+    }
+}
+
+#[test]
+fn a_bound_volume_gets_further_writers_only_with_a_permission() {
+    let mut bed = database();
+    let task = bed.wanted("db");
+    let edits: [fn(&mut ServiceSpec); 2] = [
+        |spec| spec.replicas = 2,
+        |spec| {
+            spec.task.as_mut().unwrap().resources.get_or_insert_default().limits =
+                Some(shoal_api::ResourceLimits { nano_cpus: 1_000_000_000, ..<_>::default() });
+            for (name, value) in [("scale-on", "cpu=70%"), ("replicas-max", "3")] {
+                spec.labels.insert(format!("shoal.{name}"), value.into());
+            }
+        },
+    ];
+    for edit in edits {
+        let refusal = bed.update("db", edit).unwrap_err().to_string();
+        assert!(refusal.contains("it writes to volume data on node n3"), "{refusal}");
+        let mut spec = bed.service("db").spec.unwrap();
+        edit(&mut spec);
+        assert!(crate::preview_volumes(&bed.store, spec.clone()).is_err());
+        allow_overlap(&mut spec);
+        assert_eq!(crate::preview_volumes(&bed.store, spec), Ok(()));
+    }
+    assert_eq!((bed.wanted("db"), bed.empty_starts()), (task, 1));
+
+    // Neither a stop nor a redeployment forgets the data.
+    bed.scale(0);
+    bed.update("db", |spec| spec.replicas = 2).unwrap_err();
+    bed.remove("db").unwrap();
+    bed.converge("db");
+    let refusal = bed.create(with_volume("db", 2)).unwrap_err();
+    assert!(matches!(refusal, Refusal::Volume(VolumeRefusal::SeveralWriters { .. })), "{refusal}");
+
+    bed.deploy(with_volume("db", 1));
+    bed.grow(2);
+    bed.update("db", |spec| spec.labels.clear()).unwrap();
+    bed.scale(3);
+    assert_eq!(bed.live("db").len(), 3, "a service that has several writers can be updated");
+}
+
+#[test]
+fn readers_slots_and_caches_scale_without_a_permission() {
+    let kinds: [fn(&mut ServiceSpec); 3] = [
+        |spec| mounts(spec)[0].read_only = true,
+        |spec| mounts(spec)[0].source = "data-{{.Task.Slot}}".into(),
+        |spec| spec.replicas = 2,
+    ];
+    for kind in kinds {
+        let mut db = with_volume("db", 1);
+        kind(&mut db);
+        let mut bed = Bed::with_database(db);
+        [1, 2, 0, 6, 1].into_iter().for_each(|replicas| bed.scale(replicas));
+        // The previous spec now has one replica, too.
+        bed.update("db", |spec| spec.task.as_mut().unwrap().force_update += 1).unwrap();
+        bed.converge("db");
+        bed.scale(3);
+        assert_eq!(bed.live("db").len(), 3);
     }
 }
 

@@ -3,24 +3,35 @@
 //! Only the write that introduces a conflict is refused, so a stored service can always be updated.
 //! The checks save users a task that waits. They are not what keeps it off the wrong data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shoal_api::local_volume::MountedVolume;
-use shoal_api::{MountType, Node, Service, ServiceSpec, VolumeLocation, VolumeState};
+use shoal_api::{MountType, Node, Service, ServiceSpec, VolumeLocation, VolumeState, labels};
 
 use super::home::{copies_for, has_data, has_slot_volumes, is_of_cluster};
 use super::location::{bound_services, hostnames, meets_constraints, own_copy, volumes_of_slot};
+use crate::orchestrator::new_task;
 use crate::store::Store;
 use crate::volume_refusal::VolumeRefusal;
 
 /// Slots that one write is checked for. A task of a further slot waits instead.
 const SLOTS_MAX: u64 = 1_024;
 
-/// Checks the spec of a new service, or the next spec of the service with its name.
+/// Checks the volumes of a spec as a client would send it, for a dry run.
 ///
 /// # Errors
 /// Its task would have to leave its data, or could get any of several copies.
-pub fn check_volumes(store: &Store, spec: &ServiceSpec) -> Result<(), VolumeRefusal> {
+pub fn preview_volumes(store: &Store, mut spec: ServiceSpec) -> Result<(), VolumeRefusal> {
+    let stored = store.service_by_name(&spec.name).and_then(|it| it.spec.as_ref());
+    // The client reports an invalid label itself.
+    let _ = labels::apply(&mut spec, stored);
+    check_volumes(store, &spec)
+}
+
+/// Checks the spec of a new service, or the next spec of the service with its name. Its labels must
+/// have been applied.
+pub(crate) fn check_volumes(store: &Store, spec: &ServiceSpec) -> Result<(), VolumeRefusal> {
     let stored = store.service_by_name(&spec.name);
     let specs = stored.iter().flat_map(|it| &it.spec).chain([spec]);
     if spec.mode().is_global() || !specs.flat_map(|it| &it.task).any(|it| it.has_local_volume()) {
@@ -51,7 +62,48 @@ pub fn check_volumes(store: &Store, spec: &ServiceSpec) -> Result<(), VolumeRefu
             check_replacement(store, spec, dropped, &has)?;
         }
     }
+    check_growth(store, &new, spec)
+}
+
+/// Checks that a bound volume gets no further writers. On its node they would write to the same
+/// files, and on other nodes to an empty copy.
+///
+/// * `service` - with the stored service's history, if there is one.
+fn check_growth(store: &Store, service: &Service, spec: &ServiceSpec) -> Result<(), VolumeRefusal> {
+    let allows_overlap = |spec: &ServiceSpec| spec.task.iter().any(|it| it.volume_overlap);
+    if allows_overlap(spec) {
+        return Ok(());
+    }
+    // A service may return to the replicas that it had before, as a cache does after a scale-down.
+    let previous = service.previous_spec.iter().filter(|it| !allows_overlap(it));
+    let stored = store.service_by_name(&spec.name).and_then(|it| it.spec.as_ref());
+    let known = previous.chain(stored).flat_map(|it| shared_volumes(service, it)).collect();
+    for name in shared_volumes(service, spec).difference(&known) {
+        let own = own_copy(store, &spec.name, name).filter(|it| has_data(it) && !it.remote);
+        let Some(own) = own else { continue };
+        let is_of_replica = |copy: &Arc<VolumeLocation>| {
+            let first_task = copy.start.as_ref().and_then(|it| it.task_name.rsplit_once('.'));
+            copy.id != own.id
+                && copy.state() == VolumeState::Current
+                && first_task.is_some_and(|(service, _)| service == spec.name)
+        };
+        if !store.copies_of(name).any(is_of_replica) {
+            let (service, node) = (spec.name.clone(), hostnames(store, [own].into_iter()));
+            return Err(VolumeRefusal::SeveralWriters { service, volume: name.clone(), node });
+        }
+    }
     Ok(())
+}
+
+/// The local volumes that several replicas write to under one name, or will once the autoscaler
+/// adds some.
+fn shared_volumes(service: &Service, spec: &ServiceSpec) -> BTreeSet<String> {
+    let replicas = spec.autoscale.as_ref().map_or(spec.replicas, |it| it.max_replicas);
+    let service =
+        Service { spec: Some(ServiceSpec { replicas, ..spec.clone() }), ..service.clone() };
+    let written = new_task(&service, String::new(), 1, "", Default::default()).written_sources();
+    let shared = volumes_of_slot(&service, 1).into_iter().filter(|it| !it.is_exclusive);
+    shared.map(|it| it.name).filter(|name| written.contains(name)).collect()
 }
 
 /// What keeps a service from one of its volumes.

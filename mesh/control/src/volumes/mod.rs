@@ -23,8 +23,8 @@ mod warnings;
 
 pub(crate) use binder::Binder;
 pub(crate) use bindings::{task_advanced, task_assigned};
-pub(crate) use checks::check_node_removal;
-pub use checks::check_volumes;
+pub use checks::preview_volumes;
+pub(crate) use checks::{check_node_removal, check_volumes};
 pub(crate) use home::{Home, bound_slot, has_slot_volumes, reschedule_after};
 pub(crate) use inventory::Inventory;
 pub(crate) use requests::update;

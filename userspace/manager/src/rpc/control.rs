@@ -29,7 +29,7 @@ use shoal_api::{
     Write,
 };
 use shoal_control::{
-    Refusal, Store, check_features, check_volumes, network_warnings, service_warnings,
+    Refusal, Store, check_features, network_warnings, preview_volumes, service_warnings,
 };
 use tonic::{Request, Response, Status};
 
@@ -99,7 +99,7 @@ impl Control for ControlRpc {
     ) -> Result<Response<CheckServiceResponse>, Status> {
         self.catch_up(&request).await?;
         let spec = request.into_inner().spec.unwrap_or_default();
-        let checked = check_volumes(&self.0.view.store(), &spec);
+        let checked = preview_volumes(&self.0.view.store(), spec);
         checked.map_err(|refusal| status::refused(&refusal.into()))?;
         Ok(Response::new(CheckServiceResponse {}))
     }

@@ -82,8 +82,8 @@ pub struct Flags {
     update: policies::Update,
     #[command(flatten)]
     rollback: policies::Rollback,
-    /// Whether start-first may let an old task and its replacement write to a bound volume at the
-    /// same time: allow or deny [default: deny].
+    /// Whether several tasks may write to a bound volume at the same time, with start-first or as
+    /// further replicas: allow or deny [default: deny].
     #[arg(long, value_name = "MODE", value_parser = shoal_api::writers::overlap)]
     volume_overlap: Option<bool>,
     /// Logging driver: json-file, local, journald, syslog, none, or any driver of a Docker Engine.
