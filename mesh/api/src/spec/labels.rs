@@ -156,6 +156,21 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_value_does_not_lift_a_deny_list() {
+        let with = |spec: &ServiceSpec, value| labelled(spec.clone(), "deny-from", value);
+        let unset = ServiceSpec::default();
+        let stored = applied(with(&unset, "192.0.2.0/24"), None).unwrap();
+        for value in ["", " , "] {
+            assert!(applied(with(&unset, value), None).unwrap_err().contains("it is empty"));
+            assert!(applied(with(&stored, value), Some(&stored)).is_err());
+            let old = with(&unset, value);
+            assert_eq!(applied(old.clone(), Some(&old)).unwrap(), old, "0.3.0 has stored it");
+        }
+        let lifted = applied(with(&stored, "none"), Some(&stored)).unwrap();
+        assert_eq!((stored.access().denied().len(), lifted.access().denied().len()), (1, 0));
+    }
+
+    #[test]
     fn the_api_is_read_only_while_either_label_says_so() {
         let read_only = |of_service: &str, of_container: &str, was: bool| {
             let mut spec = labelled(ServiceSpec::default(), "api", of_service);

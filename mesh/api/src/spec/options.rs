@@ -178,7 +178,16 @@ fn networks(text: &str) -> Result<Vec<String>, String> {
     Ok(networks)
 }
 
+/// An empty list takes the word `none`: a variable that is not set must not lift the bans.
 fn denied(text: &str) -> Result<Vec<String>, String> {
+    if text == "none" {
+        return Ok(Vec::new());
+    }
+    if words(text).next().is_none() {
+        return Err("it is empty, so no client would be denied: use networks such as \
+                    192.0.2.0/24, separated by commas, or none"
+            .to_owned());
+    }
     let network = |word| deny_list::network(word).map_err(|it| it.to_string());
     words(text).map(|word| network(word).map(|it| it.to_string())).collect()
 }
