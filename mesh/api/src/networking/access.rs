@@ -123,6 +123,17 @@ impl Access {
         &self.filters.clients.denied
     }
 
+    /// The entry of the allow list that still admits a network which a write was meant to remove,
+    /// because that network was only a part of the entry.
+    #[must_use]
+    pub fn still_admitting(&self, old: &Self, removed: IpNetwork) -> Option<IpNetwork> {
+        let covers = |it: &IpNetwork| it.prefix() <= removed.prefix() && it.contains(removed.ip());
+        if old.allowed().contains(&removed) || self.denied().iter().any(covers) {
+            return None;
+        }
+        self.allowed().intersection(old.allowed()).copied().find(covers)
+    }
+
     /// What is possible now and was not before, each as a verb phrase.
     #[must_use]
     pub fn widenings(&self, old: &Self) -> Vec<String> {

@@ -65,6 +65,7 @@ fn both_clients_refuse_a_restriction_that_would_not_hold() {
         done
         shoal service create -d --no-resolve-image --replicas 0 --name web -p 82:80 --$list x
         fails "open to all clients" shoal service update -d --allow-from-rm 10.99.0.0/16 web
+        fails "leave those clients allowed" shoal service update -d --allow-from-rm 10.99.0.7 web
         echo 'services: {db: {image: x, ports: ["${UNSET}:83:80"]}}' >unset.yml
         for flag in --dry-run -d; do fails "empty address" shoal stack deploy $flag -c unset.yml s; done"#;
     cluster.script("n1", &[], script);

@@ -102,6 +102,9 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         let mut spec = service.spec.clone().unwrap_or_default();
         warn::print(edit.added.warnings().chain(edit.removed.warnings(&spec)));
         edit.apply(&mut spec, variable)?;
+        if let Some(stored) = &service.spec {
+            edit.added.check_revocations(&edit.removed, stored, &spec)?;
+        }
         if edit.flags.sends_login() {
             let container = container(&mut spec);
             container.pull_options = login::of_image(&container.image)?;

@@ -80,3 +80,23 @@ fn a_port_keeps_its_address_unless_it_is_explicitly_opened() {
         check(port, [port].into(), None);
     }
 }
+
+#[test]
+fn removing_a_part_of_an_allowed_network_is_known_to_leave_it_admitted() {
+    let admitting = |old: &str, new: &str, removed: &str| {
+        let [old, new] = [old, new].map(|it| spec(&format!("80 allow-from={it}")).access());
+        new.still_admitting(&old, removed.parse().unwrap()).map(|it| it.to_string())
+    };
+    let wide = "10.0.0.0/8";
+    assert_eq!(admitting(wide, wide, "10.1.0.7/32").as_deref(), Some(wide));
+    for (old, new, removed) in [
+        (wide, wide, "192.0.2.7/32"),
+        (wide, wide, "0.0.0.0/0"),
+        (wide, wide, "fd00::/64"),
+        (wide, "10.0.0.0/8 deny-from=10.1.0.0/16", "10.1.0.7/32"),
+        (wide, "192.0.2.0/24", "10.1.0.7/32"),
+        ("10.0.0.0/8,10.1.0.0/16", wide, "10.1.0.0/16"),
+    ] {
+        assert_eq!(admitting(old, new, removed), None, "{old} > {new}: {removed}");
+    }
+}

@@ -238,6 +238,29 @@ impl Added {
         self.ports.iter().filter_map(Ports::warning)
     }
 
+    /// Checks that the clients of each `--allow-from-rm` lose their access, or had none.
+    ///
+    /// # Errors
+    /// They are only a part of an entry, which stays.
+    pub fn check_revocations(
+        &self,
+        removed: &Removed,
+        before: &ServiceSpec,
+        now: &ServiceSpec,
+    ) -> anyhow::Result<()> {
+        let (old, new) = (before.access(), now.access());
+        for network in removed.allow_from.iter().flat_map(|it| &it.networks) {
+            let Some(entry) = new.still_admitting(&old, *network) else { continue };
+            // A command that replaces an entry with a wider one can be repeated.
+            anyhow::ensure!(
+                self.allow_from.iter().any(|it| it.networks.contains(&entry)),
+                "--allow-from-rm {network} would leave those clients allowed by the entry \
+                 {entry}: replace that entry, or use --deny-from-add {network}"
+            );
+        }
+        Ok(())
+    }
+
     /// What the user calls the networks.
     pub fn network_names(&mut self) -> impl Iterator<Item = &mut String> {
         self.networks.iter_mut().map(|network| &mut network.target)
