@@ -11,8 +11,8 @@ pub struct At {
     file: Arc<str>,
     /// From 1; 0 means the file as a whole.
     line: usize,
-    /// A variable that the text here lacks: it is not set, and has no default. The position follows
-    /// its text through long forms and merges, so only what is deployed in the end is judged.
+    /// A variable that the text here lacks: it is unset or empty, and no default applies. The
+    /// position follows its text through long forms and merges, so only what is deployed is judged.
     pub(crate) unset: Option<Arc<str>>,
 }
 

@@ -40,7 +40,7 @@ impl<'a> Variables<'a> {
         (self.environment)(name).or_else(|| self.file.get(name).map(|(value, _)| value.clone()))
     }
 
-    /// Puts the variables into a text, and records in its position if one is not set.
+    /// Puts the variables into a text, and records in its position if one is unset or empty.
     ///
     /// # Errors
     /// It is malformed, or a variable that it requires is not set.
@@ -63,8 +63,9 @@ impl<'a> Variables<'a> {
         };
         let empty = |name: &str| {
             inherit(name);
+            // CI systems export a missing value as an empty one.
+            lacking.get_or_init(|| Arc::from(name));
             if self.get(name).is_none() {
-                lacking.get_or_init(|| Arc::from(name));
                 self.unset.borrow_mut().entry(name.to_owned()).or_insert_with(|| at.clone());
             }
         };
@@ -179,6 +180,10 @@ fn braced(
         None => (false, rest),
     };
     let set = get(name).filter(|value| !(counts_empty && value.is_empty()));
+    // Without a colon, an empty value neither gives way to the default nor fails the requirement.
+    if set.as_deref() == Some("") && rest.starts_with(['-', '?']) && rest != "-" {
+        empty(name);
+    }
     let interpolate = |text: &str| interpolate(text, get, empty, depth + 1);
     match (rest.chars().next(), rest.get(1..).unwrap_or_default()) {
         _ if name.is_empty() => {}

@@ -67,15 +67,17 @@ impl Node {
     ///
     /// * `paths` - the keys of those texts, with a dot between levels.
     pub(crate) fn require_variables(&self, what: &str, paths: &[&str]) -> Result<(), Error> {
-        for node in paths.iter().filter_map(|path| path.split('.').try_fold(self, Self::get)) {
-            if let Some(name) = &node.at.unset {
-                return Err(node.at.error(format!(
-                    "{what}: the variable {name} is not set: export it or add it to .env, or \
-                     write ${{{name}:-}} if it may be empty"
-                )));
-            }
-        }
-        Ok(())
+        let mut nodes = paths.iter().filter_map(|path| path.split('.').try_fold(self, Self::get));
+        nodes.try_for_each(|node| node.require_variable(what))
+    }
+
+    /// Refuses an unset or empty variable in this text.
+    pub(crate) fn require_variable(&self, what: &str) -> Result<(), Error> {
+        let Some(name) = &self.at.unset else { return Ok(()) };
+        Err(self.at.error(format!(
+            "{what}: the variable {name} is unset or empty: export a value or add one to .env, or \
+             write ${{{name}:-}} if it may be empty"
+        )))
     }
 
     /// What a copy of it takes, in bytes.

@@ -134,6 +134,10 @@ pub(crate) fn read(
     fields.refuse(REFUSED)?;
     refuse_confinement(&mut fields)?;
     node.require_variables(&format!("{what}: user"), &["user"])?;
+    let labels = node.get("deploy").and_then(|deploy| deploy.get("labels"));
+    if let Some(denied) = labels.and_then(|labels| labels.get("shoal.deny-from")) {
+        denied.require_variable(&format!("{what}: shoal.deny-from"))?;
+    }
     let mut container = container::read(&mut fields, image, notes)?;
     container.devices.extend(devices::gpus(&mut fields)?);
     container.labels.insert(NAMESPACE_LABEL.to_owned(), scope.stack.to_owned());

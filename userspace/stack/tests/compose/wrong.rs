@@ -199,13 +199,28 @@ fn an_unset_variable_changes_neither_a_mount_nor_the_user() {
         (&volume("{driver_opts: {type: none, o: bind, device: '$X/'}}"), "5: volume v"),
         ("user: '${X}:${X}'", "4: service web: user"),
         ("user: $X", "4: service web: user"),
+        ("deploy: {labels: {shoal.deny-from: '::1,$X'}}", "4: service web: shoal.deny-from"),
+        ("deploy: {labels: ['shoal.deny-from=::1,$X']}", "4: service web: shoal.deny-from"),
     ] {
-        service(more, &format!("a.yml:{place}: the variable X is not set: export it"));
-        // An empty default and an empty value are the author's choice.
+        let expected = format!("a.yml:{place}: the variable X is unset or empty: export a value");
+        service(more, &expected);
+        // Only an empty default is the author's choice.
         let text = format!("services:\n  web:\n    image: a\n    {more}\n");
         read(&[&text.replace("${X}", "$X").replace("$X", "${X:-}")], &[]).unwrap();
-        read(&[&text], &[("X", "")]).unwrap();
+        let error = read(&[&text], &[("X", "")]).unwrap_err().to_string();
+        assert!(error.contains(&expected), "{more}: {error}");
     }
+    let source = |variable: &str, value: &str| {
+        let text = format!("services: {{web: {{image: a, volumes: ['{variable}/:/data']}}}}");
+        let (_, stack) = read(&[&text], &[("X", value)]).ok()?;
+        Some(container(&stack, "web").mounts[0].source.clone())
+    };
+    for variable in ["${X}", "${X-/srv}", "${X?}"] {
+        assert_eq!(source(variable, ""), None, "{variable}");
+        assert_eq!(source(variable, "/opt").as_deref(), Some("/opt"), "{variable}");
+    }
+    assert_eq!(source("${X:-/srv}", "").as_deref(), Some("/srv"));
+    assert_eq!(source("/srv${X-}", "").as_deref(), Some("/srv"));
 }
 
 #[test]
