@@ -133,6 +133,7 @@ pub(crate) fn read(
     }
     fields.refuse(REFUSED)?;
     refuse_confinement(&mut fields)?;
+    refuse_sandbox(&mut fields)?;
     node.require_variables(&format!("{what}: user"), &["user"])?;
     let labels = node.get("deploy").and_then(|deploy| deploy.get("labels"));
     if let Some(denied) = labels.and_then(|labels| labels.get("shoal.deny-from")) {
@@ -204,6 +205,20 @@ fn refuse_confinement(fields: &mut Fields<'_>) -> Result<(), Error> {
          service only to networks with `internal: true`"
     );
     Err(fields.fault("network_mode", node, why))
+}
+
+/// Swarm ignores `runtime`. Where it names gVisor or Kata, the task would lose that sandbox.
+fn refuse_sandbox(fields: &mut Fields<'_>) -> Result<(), Error> {
+    let Some(node) = fields.take("runtime") else { return Ok(()) };
+    let runtime = node.as_text().unwrap_or_default();
+    if !["runsc", "gvisor", "kata"].iter().any(|sandbox| runtime.contains(sandbox)) {
+        return Ok(());
+    }
+    let why = format!(
+        "{runtime:?} is not supported, and the task would run without that sandbox: remove the \
+         key, or run the service outside the cluster"
+    );
+    Err(fields.fault("runtime", node, why))
 }
 
 /// A service without an image is valid only with the backends of its label.

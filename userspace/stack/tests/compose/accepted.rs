@@ -30,6 +30,7 @@ fn what_has_no_effect_gets_one_note_with_its_line() {
             "network default: \"{{.Task.Slot}}\" is ignored: placeholders are not expanded",
         ),
         ("dns: [9.9.9.9, consul]", "dns: \"consul\" is ignored: it is not an IP address"),
+        ("runtime: nvidia", "'runtime' is ignored"),
         ("network_mode: bridge", "'network_mode' is ignored"),
         ("network_mode: host", "'network_mode' is ignored"),
         (

@@ -120,6 +120,8 @@ fn a_protection_that_would_be_lost_is_refused() {
         ("network_mode: none", "network_mode: \"none\" is not supported, and the task would have"),
         ("network_mode: service:vpn", "network_mode: \"service:vpn\" is not supported"),
         ("network_mode: container:vpn", "network_mode: \"container:vpn\" is not supported"),
+        ("runtime: runsc", "runtime: \"runsc\" is not supported, and the task would run without"),
+        ("runtime: io.containerd.kata.v2", "runtime: \"io.containerd.kata.v2\" is not supported"),
         ("volumes: ['/a:/b:r0']", "volumes: \"r0\" is not a mount option: use ro"),
         ("volumes: ['/a:/b:z,readonly']", "volumes: \"readonly\" is not a mount option"),
         (&bind("bind: {read_only: true}"), "volumes: bind: read_only: move it up one level"),
