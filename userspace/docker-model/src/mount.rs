@@ -117,7 +117,9 @@ impl TryFrom<Mount> for cluster::Mount {
         });
         let (bind, volume) = (bind.unwrap_or_default(), volume.unwrap_or_default());
         let (tmpfs, driver) = (tmpfs.unwrap_or_default(), volume.driver.unwrap_or_default());
-        // Swarm drops the other options of a bind mount, such as `CreateMountpoint`, too.
+        // Swarm drops the other options of a bind mount, such as `CreateMountpoint`, too. Without
+        // this one, submounts could be writable.
+        refuse(&bind.rest, "BindOptions", &["ReadOnlyForceRecursive"])?;
         refuse(&tmpfs.rest, "TmpfsOptions", &["Options"])?;
         Ok(Self {
             r#type: MountType::to_stored(kind)?,
@@ -137,5 +139,23 @@ impl TryFrom<Mount> for cluster::Mount {
             tmpfs_mode: non_default(tmpfs.mode),
             notation,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn read_only_submounts_are_not_promised() {
+        let stored = |forced: bool| {
+            let options = json!({ "ReadOnlyForceRecursive": forced });
+            let mount = json!({ "Type": "bind", "ReadOnly": true, "BindOptions": options });
+            cluster::Mount::try_from(serde_json::from_str::<Mount>(&mount.to_string()).unwrap())
+        };
+        assert!(matches!(stored(true), Err(Error::Unsupported(_))));
+        assert!(stored(false).unwrap().read_only);
     }
 }

@@ -84,8 +84,12 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
         "bind-recursive" => match value {
             "enabled" => {}
             "disabled" => mount.non_recursive = true,
-            "writable" | "readonly" => {
-                eprintln!("WARNING: {key}={value} has no effect on a service.");
+            "writable" => eprintln!("WARNING: {key}={value} has no effect on a service."),
+            "readonly" => {
+                return Err(format!(
+                    "{key}={value} is not supported, and a Docker Engine may leave submounts \
+                     writable: use {key}=disabled, and mount each submount read-only"
+                ));
             }
             _ => {
                 return Err(format!("{} (must be \"enabled\" or \"disabled\")", bad()));
@@ -188,6 +192,12 @@ mod tests {
         assert_eq!(bind, Ok(expected));
         let here = mount("type=bind,source=./x,target=/x").unwrap().source;
         assert!(here.starts_with('/') && here.ends_with("/x"), "{here}");
+    }
+
+    #[test]
+    fn read_only_submounts_are_not_promised() {
+        let error = mount("type=bind,src=/srv,dst=/data,ro,bind-recursive=readonly").unwrap_err();
+        assert!(error.contains("may leave submounts writable"), "{error}");
     }
 
     #[test]
