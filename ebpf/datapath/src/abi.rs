@@ -14,6 +14,7 @@ mod external;
 mod flow_sets;
 mod flows;
 mod frontends;
+mod ipsec;
 mod limits;
 mod names;
 mod own_node;
@@ -25,13 +26,13 @@ mod wire;
 
 pub use self::{
     bypass::*, connections::*, destinations::*, encryption::*, external::*, flow_sets::*, flows::*,
-    frontends::*, limits::*, names::*, own_node::*, rings::*, search::*, sizes::*, stages::*,
-    wire::*,
+    frontends::*, ipsec::*, limits::*, names::*, own_node::*, rings::*, search::*, sizes::*,
+    stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 52;
+pub const ABI_VERSION: u32 = 53;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -63,6 +64,7 @@ const _: () = {
     assert!(size_of::<SnatFlow>() == 32);
     assert!(size_of::<Forwarder>() == 72);
     assert!(size_of::<Binding>() == 80);
+    assert!(size_of::<IpsecRules>() == 1_736);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
     assert!(size_of::<Config>() == 88);

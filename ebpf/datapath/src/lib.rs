@@ -17,6 +17,7 @@
 //! | [`tunnel`] | VXLAN between nodes |
 //! | [`external`] | full NAT to servers outside the cluster |
 //! | [`respond`] | packets that the node writes itself |
+//! | [`ipsec`] | the guard that keeps what IPsec must protect from leaving in the clear |
 //! | [`hooks`] | attached programs: start reading at `hooks/fast_path.rs` |
 //! | [`stages`] | tail-called programs, for all other packets |
 //!
@@ -37,6 +38,7 @@ pub mod external;
 pub mod handover;
 pub mod hash;
 pub mod hooks;
+pub mod ipsec;
 pub mod lb;
 pub mod nat;
 pub mod node;

@@ -381,6 +381,9 @@ reasons! {
     /// TC at the uplink dropped it: the bounce of segments that the other node's NIC had coalesced
     /// (LRO). Their flow retransmits them in VXLAN.
     BypassCoalesced = 139, "bypass_coalesced", Dropped;
+    /// TC at the uplink's egress dropped it: an IPsec policy of the host covers it, and Shoal
+    /// cannot pass it through IPsec.
+    IpsecCleartext = 140, "ipsec_cleartext", Dropped;
 }
 
 impl Reason {

@@ -4,8 +4,8 @@
 use crate::abi::{
     AddressLink, Backend, Binding, BoundKey, CachedEndpoint, Client, Config, Connections, Counter,
     Endpoint, EndpointKey, Flow, FlowKey, FlowLogState, FlowRecord, FlowSet, FlowShape, Forwarder,
-    FragmentKey, Frontend, Limit, Node, Peer, PeerKey, Published, Ring, Slot, SnatEntry, SnatFlow,
-    SnatKey, TaskKey, Uplink,
+    FragmentKey, Frontend, IpsecRules, Limit, Node, Peer, PeerKey, Published, Ring, Slot,
+    SnatEntry, SnatFlow, SnatKey, TaskKey, Uplink,
 };
 use crate::trace::Filter;
 
@@ -44,6 +44,7 @@ plain_bytes!(
     Forwarder,
     FragmentKey,
     Frontend,
+    IpsecRules,
     Limit,
     Node,
     SnatEntry,

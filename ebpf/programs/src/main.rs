@@ -6,6 +6,7 @@
 
 mod atomic;
 mod clock;
+mod ipsec;
 mod maps;
 #[cfg_attr(not(feature = "traced"), path = "untraced/notes.rs")]
 mod notes;
@@ -19,11 +20,13 @@ mod trace;
 mod xdp;
 
 use aya_ebpf::{
+    bindings::{TC_ACT_SHOT, TC_ACT_UNSPEC},
     macros::{classifier, xdp},
     programs::{TcContext, XdpContext},
 };
 use maps::Maps;
 use shoal_datapath::{
+    Verdict,
     trace::Hook,
     wire::ip::{V4, V6},
     with_stages,
@@ -53,6 +56,13 @@ pub fn names_tc(ctx: TcContext) -> i32 {
     let mut skb = Skb::new(ctx);
     let verdict = shoal_datapath::names_tc(&mut skb);
     skb.act(verdict)
+}
+
+/// TC at an uplink's egress, while the host has IPsec policies.
+#[classifier]
+pub fn ipsec_tc(ctx: TcContext) -> i32 {
+    let verdict = shoal_datapath::ipsec::ipsec_tc(&ipsec::Egress(&ctx), &Maps);
+    if verdict == Verdict::DROP { TC_ACT_SHOT } else { TC_ACT_UNSPEC }
 }
 
 /// Declares TC hooks: each with the function that prepares its packet, and its name in traces.

@@ -81,6 +81,12 @@ impl<'a> Datagram<'a> {
     }
 }
 
+/// The UDP payload of a packet that [`Datagram::write`] has made for this receiver.
+#[must_use]
+pub fn payload(packet: &[u8], to: IpAddr) -> &[u8] {
+    &packet[UDP_HEADER + if to.is_ipv4() { IPV4_HEADER } else { IPV6_HEADER }..]
+}
+
 /// The bytes of an address, 4 or 16.
 #[must_use]
 pub fn octets(address: IpAddr) -> Vec<u8> {

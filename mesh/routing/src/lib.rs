@@ -12,6 +12,7 @@ pub mod diff;
 pub mod directory;
 pub mod encryption;
 pub mod floating;
+pub mod ipsec;
 pub mod keys;
 pub mod local_view;
 pub mod lower;

@@ -27,6 +27,10 @@ pub enum Reach {
 pub enum Condition {
     /// It was ejected, and so many steps of a slow start are still to come.
     Recovering(u8),
+    /// It is a forwarder that has used three quarters of its SNAT ports.
+    FewPorts,
+    /// It is a forwarder that has refused flows for lack of them.
+    NoPorts,
     /// Its task is an [outlier](crate::outlier).
     Ejected,
     /// It is an external backend with weight 0. Only the routes say this.

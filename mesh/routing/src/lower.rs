@@ -107,6 +107,9 @@ pub type ProbeResponses = Arc<dyn Fn(u16) -> u64 + Send + Sync>;
 /// [`staleness`]. From any thread.
 pub type Watchdog = Arc<dyn Fn(u32) + Send + Sync>;
 
+/// Whether an IPsec policy of the host covers the data path to the node at this address.
+pub type IpsecPeers = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
+
 /// Gives the current status of the tunnel bypass, from any thread.
 pub type BypassReader = Arc<dyn Fn() -> BypassStatus + Send + Sync>;
 
@@ -201,6 +204,11 @@ pub trait Lower: Send + 'static {
 
     /// `None` if it cannot tell when it is stale.
     fn watchdog(&self) -> Option<Watchdog> {
+        None
+    }
+
+    /// `None` if it does not watch the host's IPsec policies.
+    fn ipsec_peers(&self) -> Option<IpsecPeers> {
         None
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 pub use shoal_datapath::Reason;
 pub use shoal_datapath::abi::{
-    ConnectionEvent, Connections, Counter, FlowRecord, HANDSHAKE_BOUNDS, TaskKey,
+    ConnectionEvent, Connections, Counter, FlowKey, FlowRecord, HANDSHAKE_BOUNDS, TaskKey,
 };
 
 /// How full a table is.
@@ -43,6 +43,15 @@ pub struct Forwarded {
     pub vanished: u64,
 }
 
+/// The SNAT ports towards an external server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PortUse {
+    /// Towards the port of that server that has most.
+    pub fill: Fill,
+    /// Whether a flow to any server has just been refused for lack of a port.
+    pub has_refused: bool,
+}
+
 /// One node's counters. What cannot be read is `None`.
 pub trait Meter: Debug + Send + Sync {
     /// The connections of a task on one of its networks, since it was attached.
@@ -55,6 +64,9 @@ pub trait Meter: Debug + Send + Sync {
     /// walk for any forwarder began at most `max_age` ago, so it may block for a second.
     fn has_connections(&self, forwarder: TaskKey, max_age: Duration) -> Option<bool>;
 
+    /// The SNAT ports towards a forwarder's server. This may walk the bindings, too.
+    fn ports(&self, forwarder: TaskKey) -> Option<PortUse>;
+
     /// What clients have sent to a ring through this node.
     fn ingress(&self, ring: u16) -> Option<Counter>;
 
@@ -63,6 +75,10 @@ pub trait Meter: Debug + Send + Sync {
 
     /// Walks the tables, which takes milliseconds.
     fn occupancy(&self) -> Option<Occupancy>;
+
+    /// If the flow table is nearly full, removes the open connections that were abandoned both at
+    /// this call and at the one before. It may block for seconds.
+    fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool);
 
     /// Logs connection events for the next few seconds, and no others.
     ///

@@ -70,17 +70,66 @@ curl --silent --fail --max-time 10 http://192.0.2.1:8080/
 shoal network doctor
 "#;
 
+/// Two nodes whose policies require ESP for each other's data path, and a task on the second. A
+/// packet in the clear would be counted by its receiver, or dropped and counted by its sender.
+const WITH_IPSEC: &str = r#"
+set -ex
+mount -t tmpfs tmpfs /run
+mount -t cgroup2 cgroup2 /sys/fs/cgroup
+mount -t bpf bpf /sys/fs/bpf
+ip netns add n2
+n1() { "$@"; }
+n2() {
+    SHOAL_STATE_DIR=/var/lib/n2 SHOAL_SOCKET=/run/n2.sock SHOAL_API_SOCKET=/run/n2-api.sock     SHOAL_PIN_DIR=/sys/fs/bpf/n2 SHOAL_CGROUP_ROOT=/sys/fs/cgroup/n2 nsenter --net=/run/netns/n2 "$@"
+}
+ip link add eth0 type veth peer name eth0 netns n2
+for n in 1 2; do
+    own=192.0.2.$n peer=192.0.2.$((3 - n))
+    n$n ip link set lo up
+    n$n ip address add $own/24 dev eth0
+    n$n ip link set eth0 up
+    for way in "src $own dst $peer" "src $peer dst $own"; do
+        n$n ip xfrm state add $way proto esp spi 1 mode transport             enc 'ecb(cipher_null)' '' auth 'hmac(sha256)' 0x0123456789abcdef
+    done
+    esp='tmpl proto esp mode transport'
+    n$n ip xfrm policy add src $own dst $peer proto udp dport 4789 dir out $esp
+    n$n ip xfrm policy add src $peer dst $own proto udp dport 4789 dir in $esp
+done
+mkdir -p /etc/shoal
+echo 'data_path_allow = ["none"]' >/etc/shoal/shoal.toml
+shoal daemon &
+n2 unshare --uts sh -c 'hostname n2; exec shoal daemon' &
+set +x
+until shoal info >/dev/null 2>&1 && n2 shoal info >/dev/null 2>&1; do sleep 1; done
+set -x
+shoal init
+n2 shoal join --token "$(shoal join-token --quiet worker)" 192.0.2.1:2377
+shoal service create --quiet --name web --publish 8080:80 --constraint node.hostname==n2     rootfs:/ /usr/bin/shoal responder --port 80
+packets() { ip -s xfrm state list src 192.0.2.2 | sed -n 's/.*(bytes), \([0-9]*\)(packets).*//p'; }
+before=$(packets)
+for i in $(seq 20); do curl --silent --fail --max-time 10 http://192.0.2.1:8080/; done
+[ $(($(packets) - before)) -ge 60 ]
+shoal network doctor
+shoal doctor
+for n in 1 2; do n$n grep -E '^XfrmIn(TmplMismatch|NoPols)\s+0$' /proc/net/xfrm_stat | wc -l | grep 2; done
+"#;
+
 #[test]
 fn the_oldest_kernel_runs_a_service() {
-    check_a_service(qemu::OLDEST);
+    check_a_service(qemu::OLDEST, TRY);
 }
 
 #[test]
 fn the_newest_kernel_runs_a_service() {
-    check_a_service(qemu::NEWEST);
+    check_a_service(qemu::NEWEST, TRY);
 }
 
-fn check_a_service(version: &str) {
+#[test]
+fn the_newest_kernel_carries_the_data_path_through_ipsec() {
+    check_a_service(qemu::NEWEST, WITH_IPSEC);
+}
+
+fn check_a_service(version: &str, script: &str) {
     needs_root!();
     let missing = qemu::why_not(version);
     let package = match (debian::package(), missing) {
@@ -93,7 +142,7 @@ fn check_a_service(version: &str) {
     };
     let root = copy_of(&debian::base());
     output(Command::new("dpkg-deb").arg("--extract").arg(package).arg(root.path()));
-    check_serves(version, root.path(), TRY);
+    check_serves(version, root.path(), script);
 }
 
 fn output(command: &mut Command) -> String {

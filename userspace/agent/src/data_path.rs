@@ -11,6 +11,7 @@
 //! The socket also gets the datagrams of [`crate::peers`], and passes them on.
 
 mod host;
+mod ipsec;
 mod probe;
 mod transfer;
 
@@ -28,6 +29,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
+pub(crate) use self::ipsec::IpsecSender;
+pub(crate) use self::probe::enlarge_send_buffer;
 use self::probe::{Kind, Probe, READ, open};
 use self::transfer::Failure;
 use crate::kernel::{Kernel, Nodes};
@@ -150,7 +153,12 @@ pub(crate) struct DataPath {
 impl DataPath {
     /// * `own` - this node's data-path address and port, as its host has them.
     /// * `others` - gets the datagrams of other kinds, with their senders.
-    pub(crate) fn watch(own: Option<SocketAddr>, kernel: Kernel, others: Others) -> Self {
+    pub(crate) fn watch(
+        own: Option<SocketAddr>,
+        kernel: Kernel,
+        others: Others,
+        ipsec: IpsecSender,
+    ) -> Self {
         let (tell, found) = watch::channel(Paths::default());
         let mut looking = JoinSet::new();
         match own.map(|own| (own, open(own))) {
@@ -160,6 +168,7 @@ impl DataPath {
                 let echoes = transfer::serve(kernel.routes());
                 let prober = Prober {
                     socket,
+                    ipsec,
                     others,
                     own,
                     nodes: kernel.nodes(),
@@ -217,6 +226,7 @@ impl Peer {
 
 struct Prober {
     socket: UdpSocket,
+    ipsec: IpsecSender,
     others: Others,
     own: SocketAddr,
     kernel: Kernel,
@@ -375,8 +385,15 @@ impl Prober {
 
     /// What the kernel refuses to send is missed like what gets lost.
     async fn send(&self, probe: Probe, source: IpAddr, to: IpAddr, mtu: usize) {
-        let packet = probe.write(source, SocketAddr::new(to, self.own.port()), mtu);
-        if let Err(error) = self.socket.send_to(&packet, SocketAddr::new(to, 0)).await {
+        let peer = SocketAddr::new(to, self.own.port());
+        let packet = probe.write(source, peer, mtu);
+        let sent = match self.ipsec.covers(to) {
+            false => self.socket.send_to(&packet, SocketAddr::new(to, 0)).await.map(drop),
+            true if source == self.own.ip() => self.ipsec.send(&packet, source, peer),
+            // Direct responses would bypass IPsec, so they are not tried.
+            true => Ok(()),
+        };
+        if let Err(error) = sent {
             tracing::debug!(%to, %error, "failed to send a datagram on the data path");
         }
     }

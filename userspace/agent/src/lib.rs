@@ -44,11 +44,11 @@ use shoal_routing::Lower;
 pub use shoal_routing::directory::{Directory, Task as TaskPlace};
 pub use shoal_routing::meter;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 pub use crate::config::Config;
-use crate::data_path::DataPath;
 pub use crate::data_path::PathStatus;
+use crate::data_path::{DataPath, IpsecSender};
 use crate::executor::Executor;
 pub use crate::executor::docker::attached::{AttachedContainers, PrepareError};
 use crate::executor::docker::{self, Docker};
@@ -84,8 +84,8 @@ pub use crate::task_state::lookup::{LookupError, RunningTask, own_tasks, running
 use crate::task_state::observations::Observations;
 pub use crate::task_state::task_access::{AccessError, TaskAccess};
 pub use crate::traces::TraceItem;
-use crate::usage::MeasuredTasks;
 pub use crate::usage::{Figures, FlowFilter, Sampler, ServiceFigures, Total, Totals};
+use crate::usage::{MeasuredTasks, sweep_flows};
 use crate::worker::Worker;
 
 /// How long a daemon that stops waits for the leader to hear of it.
@@ -119,6 +119,7 @@ pub struct Agent {
     alone_since: watch::Receiver<Option<SystemTime>>,
     restart_notice: watch::Sender<RestartNotice>,
     host_shutdown: HostShutdown,
+    _flow_sweep: JoinSet<()>,
 }
 
 impl Agent {
@@ -191,11 +192,14 @@ impl Agent {
         let own = config.private_addr.or_else(|| config.data_path_addr.parse().ok());
         let own = own.map(|address| SocketAddr::new(address, config.data_path_port));
         let measured = MeasuredTasks::new(lower.meter());
+        let mut flow_sweep = JoinSet::new();
+        flow_sweep.spawn(supervise("flow-sweep", sweep_flows(measured.clone())));
+        let ipsec = IpsecSender::new(lower.ipsec_peers());
         let (kernel, peers) = start_routing(
             &config.node_id,
             &config.state_dir,
             own,
-            lower,
+            (lower, ipsec.clone()),
             (&notifications, &conditions),
         );
         let (reporter, observations) = (Reporter::default(), Observations::default());
@@ -241,7 +245,7 @@ impl Agent {
         );
         worker.peers = Some(peers.clone());
         worker.adopt().map_err(error(&tasks))?;
-        let data_path = DataPath::watch(own, kernel.clone(), peers.receiver());
+        let data_path = DataPath::watch(own, kernel.clone(), peers.receiver(), ipsec);
         let ways = data_path.ways(&kernel, config.data_path_port);
         let request = SessionRequest {
             node_id: config.node_id,
@@ -293,6 +297,7 @@ impl Agent {
             alone_since,
             restart_notice,
             host_shutdown,
+            _flow_sweep: flow_sweep,
         })
     }
 
@@ -425,7 +430,7 @@ fn start_routing<L: Lower>(
     node_id: &str,
     state_dir: &Path,
     own: Option<SocketAddr>,
-    lower: L,
+    (lower, ipsec): (L, IpsecSender),
     (notifications, conditions): (&Notifications, &Conditions),
 ) -> (Kernel, Peers) {
     let (local_view, responses) = (watch::Sender::default(), lower.probe_responses());
@@ -442,6 +447,7 @@ fn start_routing<L: Lower>(
         alone_since: notifications.alone_since.subscribe(),
         local_view,
         wireguard,
+        ipsec,
         watchdog,
         health: kernel.health_changes(),
         held: kernel.held(),

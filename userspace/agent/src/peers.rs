@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use self::message::Message;
 pub(crate) use self::surveys::Survey;
 use self::watcher::{Event, Findings, Watcher};
-use crate::data_path::Others;
+use crate::data_path::{IpsecSender, Others};
 use crate::kernel::{Health, Routes};
 use crate::task_state::conditions::ByTask;
 
@@ -44,6 +44,7 @@ pub(crate) struct Wiring {
     pub(crate) alone_since: watch::Receiver<Option<SystemTime>>,
     pub(crate) local_view: watch::Sender<LocalView>,
     pub(crate) wireguard: Option<Arc<dyn Wireguard>>,
+    pub(crate) ipsec: IpsecSender,
     pub(crate) watchdog: Option<Watchdog>,
     pub(crate) health: watch::Receiver<Health>,
     /// 0 until the routes are a manager's.

@@ -3,6 +3,7 @@
 mod findings;
 mod listeners;
 mod outliers;
+mod ports;
 mod ready_check;
 mod syn_probe;
 
@@ -111,6 +112,8 @@ impl Monitors {
             let monitor = OutlierMonitor { task_id, listeners: None, peers, measured, routes };
             self.running.push(Box::pin(monitor.run(self.findings.clone())));
         }
+        let ports = ports::watch_ports(task.id.clone(), measured.clone(), self.findings.clone());
+        self.running.push(Box::pin(ports));
         self.running.push(match ReadyCheck::of(task, server.ip, None) {
             Some(check) => Box::pin(check.run(self.findings.clone())),
             None => Box::pin(ready_check::check_route(server.ip, self.findings.clone())),

@@ -31,6 +31,8 @@ use crate::bpf::traced::{Loading, Tracing};
 use crate::bpf_maps::address_links::AddressLinks;
 use crate::bpf_maps::addresses::Addresses;
 use crate::bpf_maps::endpoints::EndpointTables;
+use crate::bpf_maps::flow_growth::Growth;
+use crate::bpf_maps::ipsec::IpsecPolicies;
 use crate::bpf_maps::maps::take;
 use crate::bpf_maps::meter::MapMeter;
 use crate::bpf_maps::nodes::Nodes;
@@ -92,6 +94,8 @@ pub struct Dataplane {
     pub(crate) own_port_wanted: bool,
     /// While the maps of another release still forward.
     pub(crate) changing_over: bool,
+    /// While programs may use a former overflow map.
+    growth: Option<Growth>,
     vxlan: Interface,
     pub(crate) pins: Pins,
     /// The programs for a trace that is about to start.
@@ -144,6 +148,7 @@ impl Dataplane {
         let changing_over = make_room(pins)?;
         let mut ebpf = object::load(pins, &options)?;
         let vxlan = vxlan_device(&net, &options).await?;
+        let growth = Growth::begin(&pins.maps())?;
 
         let mut tables = Tables::take(&mut ebpf, &pins.maps())?;
         if !changing_over {
@@ -162,6 +167,7 @@ impl Dataplane {
         let address_links = AddressLinks::new(take(&mut ebpf, maps::ADDRESS_LINKS)?);
         let addresses = Addresses::new(own, sources, address_links, &options);
         let known = (settings, addresses, other_routes, host_ports);
+        let ipsec = IpsecPolicies::take(&mut ebpf, &options)?;
         let of_tasks = (
             EndpointTables::take(&mut ebpf, &pins.maps())?,
             TaskFlows::take(&mut ebpf, &pins.maps())?,
@@ -170,11 +176,12 @@ impl Dataplane {
         let endpoints = Endpoints::new(options.clone(), pins.clone(), Arc::clone(&links), of_tasks);
         // In an upgrade, a task that starts before the first plan gets the new programs already.
         links.lock().put_stages()?;
-        let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, data_path);
+        let uplinks = Uplinks::new(options.clone(), Arc::clone(&links), known, ipsec, data_path);
         let uplinks = Arc::new(uplinks);
+        uplinks.read_ipsec()?;
         uplinks.follow(&net).await?;
-        let nodes =
-            Nodes::open(nodes, numbers, hints, other_macs, options.data_path_allow.clone())?;
+        let any_way = (options.data_path_allow.clone(), Arc::clone(&uplinks.ipsec));
+        let nodes = Nodes::open(nodes, numbers, hints, other_macs, any_way)?;
         let neighbours = Neighbours::start(nodes, Arc::clone(&uplinks));
         let wireguard =
             Devices::start(tables.settings.clone(), Arc::clone(&links), Arc::clone(&uplinks));
@@ -202,6 +209,7 @@ impl Dataplane {
             shortage: Mutex::default(),
             own_port_wanted: false,
             changing_over,
+            growth,
             vxlan,
             pins: pins.clone(),
             loading: None,
@@ -234,6 +242,7 @@ impl Dataplane {
     /// that no packet comes in before it could be delivered. Returns how many were not attached.
     pub(crate) async fn attach_all(&mut self) -> Result<usize, LoadError> {
         self.endpoints.settled().await;
+        self.growth.iter_mut().try_for_each(Growth::copy)?;
         self.links.lock().put_stages()?;
         let tasks = self.endpoints.task_interfaces(&self.net).await?;
         if self.changing_over {
@@ -275,6 +284,7 @@ impl Dataplane {
         self.tables.settings.change(|config| config.host_link = peer.index)?;
         anew += self.uplinks.attach(&self.net).await?;
         self.tc = self.links.lock().tc();
+        self.growth.take().into_iter().try_for_each(Growth::finish)?;
         if self.changing_over {
             self.tables.flows.enable(true)?;
             self.pins.forget_old()?;
@@ -298,7 +308,7 @@ impl Dataplane {
         }
     }
 
-    /// `flows_max`, if the flow table that an earlier process made has another size.
+    /// `flows_max`, if the flow table that an earlier process made is larger.
     fn pending_flows_max(&self) -> Option<u32> {
         let held = self.tables.flows.capacity();
         self.options.flows_max.filter(|wanted| wanted.next_multiple_of(FLOWS_PER_SET) != held)

@@ -11,7 +11,7 @@ use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
 use shoal_routing::encryption::Wireguard;
 use shoal_routing::lower::{
-    BypassReader, Filter, FloatingReport, ProbeResponses, Server, Watchdog,
+    BypassReader, Filter, FloatingReport, IpsecPeers, ProbeResponses, Server, Watchdog,
 };
 use shoal_routing::meter::Meter;
 use shoal_routing::{Detachment, Lower, Plan, TaskLink, TaskPort, Teller};
@@ -170,6 +170,11 @@ impl Lower for Dataplane {
         }))
     }
 
+    fn ipsec_peers(&self) -> Option<IpsecPeers> {
+        let policies = Arc::clone(&self.uplinks.ipsec);
+        Some(Arc::new(move |peer| policies.cover(peer)))
+    }
+
     fn meter(&self) -> Option<Arc<dyn Meter>> {
         Some(self.meter.clone())
     }
@@ -196,11 +201,13 @@ impl Lower for Dataplane {
         let shortage = self.shortage.lock().trouble(refused, Instant::now());
         let of_ports =
             shortage.into_iter().chain(self.ports.troubles()).chain(self.reserved_ports.trouble());
-        of_ports.chain(self.floating.trouble()).chain(self.wireguard.trouble()).collect()
+        let others =
+            [self.meter.flow_sweep.trouble(), self.floating.trouble(), self.wireguard.trouble()];
+        of_ports.chain(others.into_iter().flatten()).collect()
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.host_checks.warnings()
+        self.host_checks.warnings().into_iter().chain(self.meter.flow_sweep.warning()).collect()
     }
 
     fn floating(&self) -> Vec<FloatingReport> {

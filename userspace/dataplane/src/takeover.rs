@@ -20,6 +20,7 @@ use crate::attach::clsact::clsact_handle;
 use crate::attach::links::release;
 use crate::attach::xdp_root::NATIVE;
 use crate::bpf::pins::Pins;
+use crate::bpf_maps::flow_growth;
 use crate::bpf_maps::rings::Rings;
 use crate::error::{Error, LoadError};
 use crate::host::host_link::HostLink;
@@ -120,8 +121,11 @@ pub(crate) fn make_room(pins: &Pins) -> Result<bool, LoadError> {
 
 /// Pins the other release's flows among this one's maps, where an earlier start has not.
 fn share_flows(pins: &Pins) -> Result<(), Error> {
-    for (name, sizes) in FLOW_MAPS {
-        let (old, new) = (pins.old_maps().join(name), pins.maps().join(name));
+    // Release 0.3.0 keeps overflowed connections in an LRU map, whose entries are copied.
+    let lru = ("FLOWS", flow_growth::FORMER, [size_of::<FlowKey>(), size_of::<Flow>()]);
+    let shared = FLOW_MAPS.into_iter().map(|(name, sizes)| (name, name, sizes));
+    for (name, new_name, sizes) in shared.chain([lru]) {
+        let (old, new) = (pins.old_maps().join(name), pins.maps().join(new_name));
         let fits = |map: MapInfo| [map.key_size(), map.value_size()].map(|n| n as usize) == sizes;
         if !new.exists() && MapInfo::from_pin(&old).is_ok_and(fits) {
             fs::hard_link(old, new).map_err(Error::io(format!("take over the map {name}")))?;

@@ -14,10 +14,13 @@ use crate::shell::run;
 /// Debian's kernel with the drivers that virtual machines need: a third of the usual one's
 /// size, from the same source.
 const KERNEL: &str = "linux-image-cloud";
-/// What guests need of the kernel beyond its image: a disk, tasks, and hosts in namespaces.
-const MODULES: [&str; 16] = [
+/// What guests need of the kernel beyond its image: a disk, tasks, hosts in namespaces, and IPsec.
+const MODULES: [&str; 21] = [
+    "authenc",
     "bridge",
     "cls_bpf",
+    "crypto_null",
+    "esp4",
     "ip6_udp_tunnel",
     "llc",
     "overlay",
@@ -32,6 +35,8 @@ const MODULES: [&str; 16] = [
     "virtio_pci_modern_dev",
     "virtio_ring",
     "vxlan",
+    "xfrm_algo",
+    "xfrm_user",
 ];
 
 /// Fetches a kernel, unless it is there.

@@ -179,7 +179,7 @@ pub const SUITES: [Suite; 25] = [
             "tests/src/qemu",
             "tests/tests/kernels/main.rs",
             "userspace/dataplane/tests/dataplane/gro.rs",
-            "tests/tests/datapath_kernel.rs",
+            "tests/tests/datapath_kernel",
         ]),
         needs: Needs::Kernels,
         needs_root: false,

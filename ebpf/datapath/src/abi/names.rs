@@ -54,7 +54,7 @@ pub mod maps {
     /// How keys map to them.
     pub const FLOW_SHAPE: &str = "FLOW_SHAPE";
     /// Overflow: open connections whose set was full.
-    pub const FLOWS: &str = "FLOWS";
+    pub const FLOWS: &str = "OPEN_FLOWS";
     /// Overflow: all other flows.
     pub const FLOWS_UNCONFIRMED: &str = "BEGINNINGS";
     /// Ports of packets in several parts.
@@ -129,8 +129,10 @@ pub mod maps {
     pub const BINDINGS: &str = "BINDINGS";
     /// Their keys, by flow.
     pub const BINDING_KEYS: &str = "BINDING_KEYS";
+    /// See [`IpsecRules`](crate::abi::IpsecRules).
+    pub const IPSEC_POLICIES: &str = "IPSEC_POLICIES";
     /// All of them.
-    pub const ALL: [&str; 60] = [
+    pub const ALL: [&str; 61] = [
         FRONTENDS,
         ADDRESSES,
         ADDRESS_LINKS,
@@ -191,6 +193,7 @@ pub mod maps {
         FORWARDERS,
         BINDINGS,
         BINDING_KEYS,
+        IPSEC_POLICIES,
     ];
 }
 
@@ -214,4 +217,6 @@ pub mod programs {
     pub const L3_TC: &str = "l3_tc";
     /// TC ingress at a WireGuard device.
     pub const DECRYPTED_TC: &str = "decrypted_tc";
+    /// TC egress at an uplink, while the host has IPsec policies.
+    pub const IPSEC_TC: &str = "ipsec_tc";
 }

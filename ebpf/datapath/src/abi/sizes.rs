@@ -67,8 +67,11 @@ pub const SLOW_PATHS_MAX: u32 = 4_096;
 pub const SLOW_PATH_MS: u32 = 16;
 /// Flows that count as the capacity of a set. At that load, 3.4 % of all flows find theirs full.
 pub const FLOWS_PER_SET: u32 = 12;
-/// The least size of each overflow map. The daemon sizes these maps and `FLOW_SETS` at load time.
+/// The least size of the overflow map for flows that may be evicted. The daemon sizes the overflow
+/// maps and `FLOW_SETS` at load time.
 pub const OVERFLOW_MIN: u32 = 8_192;
+/// The same for open connections. It is larger, because a full one refuses new connections.
+pub const OPEN_OVERFLOW_MIN: u32 = 2 * OVERFLOW_MIN;
 
 /// Egress flows that were answered.
 pub const SNAT_MAX: u32 = 131_072;

@@ -37,11 +37,12 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
     fn remember(&self, key: &FlowKey, flow: &Flow) -> bool;
 
     /// Applies a packet to the flow of which `known` is a copy, atomically; see [`Flow::after`].
-    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Events;
+    /// `None` if the flow is gone, or the table has no room for it as an open connection.
+    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Option<Events>;
 
     /// One attempt at that, in the sets only; `None` if it fails.
     fn try_advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Option<Events> {
-        Some(self.advance(key, known, segment))
+        self.advance(key, known, segment)
     }
 
     /// The same for [`Self::remember`], for a flow that a lookup has not found.

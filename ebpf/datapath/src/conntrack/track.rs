@@ -115,7 +115,7 @@ pub(crate) fn response<F: Family, P: Packet, T: ConntrackTables>(
         let segment = Segment { is_from_task: true, flags, number, ..Segment::default() };
         // A connection to a task's own address cannot be at another task.
         let is_withheld = flow.state().withholds(flags) && !is_direct(&key, flow);
-        let events = tables.advance(&key, flow, segment);
+        let events = tables.advance(&key, flow, segment).unwrap_or(Events::NONE);
         report(&key, flow, events, tables);
         if is_withheld {
             return Err(Reason::TaskResetWithheld);

@@ -206,7 +206,7 @@ fn track_under<T: Tables>(
                 *flow = *known;
                 let has_moved = flow.node != segment.node;
                 let segment = Segment { time: stamp(tables.now()), ..segment };
-                let events = tables.advance(key, flow, segment);
+                let events = tables.advance(key, flow, segment).ok_or(Reason::FlowLost)?;
                 if has_moved {
                     flow.node = segment.node;
                     tables.count(Reason::FlowMoved, add);

@@ -95,6 +95,12 @@ fn scan<T: Tables>(
         }
         number = next;
     }
+    // Two nodes have swapped their addresses, and the one that was meant has not been asked.
+    if kind == MessageKind::Absent
+        && tables.backend_of(request.service, query.backend).is_some_and(|it| it.node != node)
+    {
+        flags = Message::INCOMPLETE;
+    }
     let cursor = if kind == MessageKind::Query { number } else { 0 };
     // It may name a task with a provisional session by now.
     let query = tables.message()?;

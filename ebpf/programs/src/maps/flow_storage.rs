@@ -2,11 +2,11 @@
 
 use aya_ebpf::{
     bindings::BPF_F_MMAPABLE,
-    btf_maps::{Array, LruHashMap, PerCpuArray},
+    btf_maps::{Array, HashMap, LruHashMap, PerCpuArray},
     macros::btf_map,
 };
 use shoal_datapath::{
-    abi::{Flow, FlowEntry, FlowKey, FlowSet, FlowShape, OVERFLOW_MIN},
+    abi::{Flow, FlowEntry, FlowKey, FlowSet, FlowShape, OPEN_OVERFLOW_MIN, OVERFLOW_MIN},
     conntrack::table::{OverflowMap, Set, Storage, Tick, Way},
     word::Word,
 };
@@ -18,17 +18,15 @@ use crate::{
     opaque::{opaque, opaque_ref},
 };
 
-type Overflow = LruHashMap<FlowKey, Flow, { OVERFLOW_MIN as usize }>;
-
 /// Mappable, for the daemon and because the kernel then aligns it to pages.
 #[btf_map]
 static FLOW_SETS: Array<FlowSet, 1, { BPF_F_MMAPABLE as usize }> = Array::new();
 #[btf_map]
 static FLOW_SHAPE: Array<FlowShape, 1> = Array::new();
-#[btf_map]
-static FLOWS: Overflow = LruHashMap::new();
+#[btf_map(name = "OPEN_FLOWS")]
+static FLOWS: HashMap<FlowKey, Flow, { OPEN_OVERFLOW_MIN as usize }> = HashMap::new();
 #[btf_map(name = "BEGINNINGS")]
-static FLOWS_UNCONFIRMED: Overflow = LruHashMap::new();
+static FLOWS_UNCONFIRMED: LruHashMap<FlowKey, Flow, { OVERFLOW_MIN as usize }> = LruHashMap::new();
 /// Per-CPU memory, by [`Scratch`].
 #[btf_map]
 static FLOW_SCRATCH: PerCpuArray<FlowEntry, 3> = PerCpuArray::new();
@@ -67,14 +65,6 @@ impl Scratch {
     }
 }
 
-#[inline(always)]
-fn overflow(map: OverflowMap) -> &'static Overflow {
-    match map {
-        OverflowMap::Open => &FLOWS,
-        OverflowMap::Weak => &FLOWS_UNCONFIRMED,
-    }
-}
-
 impl Storage for Maps {
     type Set = KernelSet;
 
@@ -97,18 +87,28 @@ impl Storage for Maps {
 
     #[inline(always)]
     fn get(&self, map: OverflowMap, key: &FlowKey) -> Option<&[Atomic<u64>; 3]> {
+        let found = match map {
+            OverflowMap::Open => FLOWS.get_ptr_mut(key),
+            OverflowMap::Weak => FLOWS_UNCONFIRMED.get_ptr_mut(key),
+        };
         // SAFETY: the same layout. The memory stays; see `maps` for what it may say.
-        overflow(map).get_ptr_mut(key).map(|flow| unsafe { &*flow.cast() })
+        found.map(|flow| unsafe { &*flow.cast() })
     }
 
     #[inline(always)]
     fn insert(&self, map: OverflowMap, FlowEntry { key, flow }: &FlowEntry) -> bool {
-        overflow(map).insert(key, flow, 0).is_ok()
+        match map {
+            OverflowMap::Open => FLOWS.insert(key, flow, 0).is_ok(),
+            OverflowMap::Weak => FLOWS_UNCONFIRMED.insert(key, flow, 0).is_ok(),
+        }
     }
 
     #[inline(always)]
     fn remove(&self, map: OverflowMap, key: &FlowKey) {
-        let _ = overflow(map).remove(key);
+        let _ = match map {
+            OverflowMap::Open => FLOWS.remove(key),
+            OverflowMap::Weak => FLOWS_UNCONFIRMED.remove(key),
+        };
     }
 }
 

@@ -85,7 +85,7 @@ impl ConntrackTables for Maps {
     }
 
     #[inline(always)]
-    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Events {
+    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Option<Events> {
         let (word, written) = (segment.to_bits(), |result| result % (1 << WRITTEN_BITS));
         // SAFETY: see the header.
         unsafe {
@@ -104,7 +104,7 @@ impl ConntrackTables for Maps {
                 cold_path();
                 self.remember(key, known);
             }
-            Events(result >> WRITTEN_BITS)
+            (result != REFUSED).then_some(Events(result >> WRITTEN_BITS))
         }
     }
 

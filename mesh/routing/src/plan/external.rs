@@ -1,7 +1,7 @@
 //! Which forwarder a node uses for each external backend.
 //!
-//! Its own, which saves a hop. If that fails its check, or the node has none, it uses another
-//! node's. So a backend is out only when no node reaches it.
+//! Its own, which saves a hop. If that fails its check or runs short of SNAT ports, or the node has
+//! none, it uses another node's. So a backend is out only when no node reaches it.
 
 use std::collections::BTreeMap;
 
@@ -27,9 +27,12 @@ impl State {
                 self.backends.get(&member.number).filter(|it| !it.external_backend.is_empty());
             let Some(route) = route else { continue };
             policy.forwarders.insert(member.number);
+            let condition = self.local_view.backends.get(&member.number);
+            let shortage =
+                condition.filter(|it| matches!(it, Condition::FewPorts | Condition::NoPorts));
             // The same order for all backends: outlier detection compares one node's forwarders.
-            let rank =
-                (route.node != u32::from(own), mix(u64::from(own) << 32 | u64::from(route.node)));
+            let order = mix(u64::from(own) << 32 | u64::from(route.node));
+            let rank = (shortage, route.node != u32::from(own), order);
             by_backend.entry(&route.external_backend).or_default().push((rank, *member));
         }
         let is_active = |member: &Member| member.state == BackendState::Active;
@@ -41,7 +44,11 @@ impl State {
                     .is_some_and(|it| it.state() == BackendState::Active && is_reached(it.node))
         };
         // An ejected backend would fail through another node, too.
-        let choose = |forwarders: &[(_, Member)], ejects: bool| {
+        let choose = |forwarders: &[((Option<_>, bool, _), Member)], ejects: bool| {
+            // This node's own forwarder shows that the backend works, even if it is short of ports.
+            let has_own =
+                forwarders.iter().any(|((_, is_remote, _), it)| !is_remote && is_active(it));
+            let ejects = ejects && !has_own;
             let usable =
                 forwarders.iter().filter(|(_, it)| is_active(it) || ejects && is_ejected(it));
             usable.min().map(|(_, it)| *it).filter(is_active).map(|it| it.number)
@@ -106,6 +113,16 @@ mod tests {
         assert_eq!(used(1, &[(11, NotReady)]), [Some(12), Some(21)]);
         assert_eq!(used(1, &[(11, NotReady), (12, NotReady)]), [None, Some(21)]);
         assert_eq!(used(1, &[11, 12, 21, 22].map(|it| (it, NotReady))), [Some(11), Some(21)]);
+    }
+
+    #[test]
+    fn new_flows_go_through_the_forwarder_that_has_most_ports_left() {
+        use Condition::{Ejected, FewPorts, NoPorts, NotReady};
+        assert_eq!(used(1, &[(11, FewPorts), (12, Ejected)]), [Some(11), Some(21)]);
+        assert_eq!(used(1, &[(11, FewPorts)]), [Some(12), Some(21)]);
+        assert_eq!(used(1, &[(11, FewPorts), (12, FewPorts)]), [Some(11), Some(21)]);
+        assert_eq!(used(1, &[(11, NoPorts), (12, FewPorts)]), [Some(12), Some(21)]);
+        assert_eq!(used(1, &[(11, NoPorts), (12, NotReady)]), [Some(11), Some(21)]);
     }
 
     #[test]

@@ -269,10 +269,10 @@ impl ConntrackTables for Memory<'_> {
         Lookup::Found
     }
 
-    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Events {
+    fn advance(&self, key: &FlowKey, known: &mut Flow, segment: Segment) -> Option<Events> {
         let (flow, events) = known.after(key, segment);
         self.remember(key, &flow);
-        events
+        Some(events)
     }
 
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {

@@ -9,6 +9,7 @@ mod bound;
 mod canary;
 mod external;
 mod floating;
+mod limits;
 mod screening;
 mod search;
 

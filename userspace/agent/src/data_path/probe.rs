@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 use std::os::fd::OwnedFd;
 
+use nix::sys::socket::{setsockopt, sockopt};
 use shoal_routing::classic_bpf::{
     JUMP_IF_EQUAL, LOAD_INDEXED_HALF_WORD, LOAD_INDEXED_WORD, RETURN, SET_INDEX,
     SET_INDEX_TO_HEADER_LENGTH,
@@ -90,6 +91,12 @@ pub(super) fn open(own: SocketAddr) -> io::Result<UdpSocket> {
     socket.set_nonblocking(true)?;
     // What the standard library does with a UDP socket can be done with this one.
     UdpSocket::from_std(StdSocket::from(OwnedFd::from(socket)))
+}
+
+/// Probes of dead neighbours wait for ARP, and count against their socket's buffer meanwhile.
+pub(crate) fn enlarge_send_buffer(socket: &Socket) -> io::Result<()> {
+    const BYTES: usize = 8 << 20;
+    setsockopt(socket, sockopt::SndBufForce, &BYTES).or_else(|_| socket.set_send_buffer_size(BYTES))
 }
 
 /// Takes the beginning of what goes to the port and has the magic.

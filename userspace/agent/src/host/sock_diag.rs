@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 
 use nix::sys::socket::{
@@ -20,10 +20,13 @@ const NLM_F_REQUEST: u16 = 1;
 const NLM_F_DUMP: u16 = 0x300;
 /// The state of a connection whose SYN has been answered, as a bit of `idiag_states`.
 const TCPF_SYN_RECV: u32 = 1 << 3;
-const TCPF_LISTEN: u32 = 1 << 10;
+const TCP_LISTEN: u8 = 10;
+const TCPF_LISTEN: u32 = 1 << TCP_LISTEN;
 /// Bytes of `nlmsghdr`, and of that with `inet_diag_req_v2`.
 const HEADER: usize = 16;
 const REQUEST: u32 = 72;
+/// Offset of `idiag_state` in a response.
+const STATE_AT: usize = 17;
 /// Offset of `inet_diag_sockid` in a response.
 const ENDS_AT: usize = 20;
 /// Offset of `idiag_rqueue` in a response. `idiag_wqueue` follows it.
@@ -52,12 +55,37 @@ impl SockDiag {
     /// The queue of the socket that would get a connection to an address and port, if there is one.
     /// It costs one hash lookup.
     pub(crate) fn listener(&self, address: Ipv4Addr, port: u16) -> io::Result<Option<Queue>> {
-        self.request(NLM_F_REQUEST, libc::AF_INET, u32::MAX, (address, port))?;
+        let mut ends: Ends = [0; _];
+        ends[..2].copy_from_slice(&port.to_be_bytes());
+        ends[4..8].copy_from_slice(&address.octets());
+        Ok(self.find(libc::AF_INET, &ends)?.map(|(_, waiting, backlog)| Queue {
+            port,
+            waiting,
+            backlog,
+        }))
+    }
+
+    /// Whether a socket listens at `own`, and has no connection with `client`. IPv4 addresses are
+    /// given in their mapped form.
+    pub(crate) fn only_listens(
+        &self,
+        own: (Ipv6Addr, u16),
+        client: (Ipv6Addr, u16),
+    ) -> io::Result<bool> {
+        let ports = [own.1, client.1].map(u16::to_be_bytes);
+        let ends = [ports.as_flattened(), &own.0.octets(), &client.0.octets()].concat();
+        let ends = ends.try_into().expect("two ports and two addresses");
+        Ok(self.find(libc::AF_INET6, &ends)?.is_some_and(|(state, ..)| state == TCP_LISTEN))
+    }
+
+    /// The state and the two queues of the socket that would get a segment between these ends.
+    fn find(&self, family: libc::c_int, ends: &Ends) -> io::Result<Option<(u8, u32, u32)>> {
+        self.request(NLM_F_REQUEST, family, u32::MAX, ends)?;
         let mut response = [0; 256];
         let length = recv(self.0.as_raw_fd(), &mut response, MsgFlags::empty())?;
         let response = &response[..length];
         match (is_socket(response), word(response, QUEUE_AT).zip(word(response, QUEUE_AT + 4))) {
-            (true, Some((waiting, backlog))) => Ok(Some(Queue { port, waiting, backlog })),
+            (true, Some((read, write))) => Ok(Some((response[STATE_AT], read, write))),
             _ => match errno(response) {
                 libc::ENOENT => Ok(None),
                 error => Err(io::Error::from_raw_os_error(error)),
@@ -87,8 +115,7 @@ impl SockDiag {
     fn dump(&self, states: u32) -> io::Result<Vec<(libc::c_int, Ends)>> {
         let (mut found, mut batch) = (Vec::new(), vec![0; BATCH]);
         for family in [libc::AF_INET, libc::AF_INET6] {
-            let any = (Ipv4Addr::UNSPECIFIED, 0);
-            self.request(NLM_F_REQUEST | NLM_F_DUMP, family, states, any)?;
+            self.request(NLM_F_REQUEST | NLM_F_DUMP, family, states, &[0; _])?;
             // It ends with a message of another type: done, or an error for a missing family.
             let mut is_done = false;
             while !is_done {
@@ -107,13 +134,7 @@ impl SockDiag {
         Ok(found)
     }
 
-    fn request(
-        &self,
-        flags: u16,
-        family: libc::c_int,
-        states: u32,
-        (address, port): (Ipv4Addr, u16),
-    ) -> io::Result<()> {
+    fn request(&self, flags: u16, family: libc::c_int, states: u32, ends: &Ends) -> io::Result<()> {
         let byte = |number: libc::c_int| u8::try_from(number).expect("a family or a protocol");
         let mut request = Vec::new();
         request.extend(REQUEST.to_ne_bytes());
@@ -124,11 +145,9 @@ impl SockDiag {
         // No extensions.
         request.extend([byte(family), byte(libc::IPPROTO_TCP), 0, 0]);
         request.extend(states.to_ne_bytes());
-        request.extend(port.to_be_bytes());
-        request.extend([0; 2]);
-        request.extend(address.octets());
-        // The rest of that address, the remote one, any interface; then `INET_DIAG_NOCOOKIE`.
-        request.extend([0; 32]);
+        request.extend(ends);
+        // Any interface; then `INET_DIAG_NOCOOKIE`.
+        request.extend([0; 4]);
         request.extend([0xff; 8]);
         send(self.0.as_raw_fd(), &request, MsgFlags::empty())?;
         Ok(())
@@ -182,6 +201,24 @@ mod tests {
             assert!(waiting().is_some_and(|waiting| waiting <= 1));
             drop(server);
             assert_eq!(waiting(), None);
+        }
+    }
+
+    #[test]
+    fn the_kernel_tells_a_connection_from_a_mere_listener_in_both_families() {
+        let socket = SockDiag::here().unwrap();
+        for (any, to) in
+            [("0.0.0.0:0", "::ffff:127.0.0.1"), ("[::]:0", "::ffff:127.0.0.1"), ("[::]:0", "::1")]
+        {
+            let server = TcpListener::bind(any).unwrap();
+            let own = (to.parse::<Ipv6Addr>().unwrap(), server.local_addr().unwrap().port());
+            let client = TcpStream::connect((own.0.to_canonical(), own.1)).unwrap();
+            let _accepted = server.accept().unwrap();
+            let only_listens = |port| socket.only_listens(own, (own.0, port)).unwrap();
+            assert!(!only_listens(client.local_addr().unwrap().port()), "{to} at {any}");
+            assert!(only_listens(1), "{to} at {any}");
+            drop(server);
+            assert!(!only_listens(1), "{to} at {any}");
         }
     }
 

@@ -73,6 +73,8 @@ impl Message {
                     Some(Condition::Ended) => 3,
                     Some(Condition::Closed) => 4,
                     Some(Condition::NotReady | Condition::Unproven) => 5,
+                    Some(Condition::FewPorts) => 6,
+                    Some(Condition::NoPorts) => 7,
                     Some(Condition::Recovering(cold)) => RECOVERING | cold,
                 });
                 let body: Vec<u8> = [u8::from(*is_ahead)].into_iter().chain(conditions).collect();
@@ -113,6 +115,8 @@ impl Message {
                     3 => Some(Condition::Ended),
                     4 => Some(Condition::Closed),
                     5 => Some(Condition::NotReady),
+                    6 => Some(Condition::FewPorts),
+                    7 => Some(Condition::NoPorts),
                     RECOVERING..16 => Some(Condition::Recovering(byte - RECOVERING)),
                     _ => None,
                 });
@@ -162,6 +166,8 @@ mod tests {
             Some(Condition::Closed),
             Some(Condition::Ejected),
             Some(Condition::NotReady),
+            Some(Condition::FewPorts),
+            Some(Condition::NoPorts),
             Some(Condition::Recovering(7)),
         ];
         let tallies = [Tally { served: 1, failed: 2 }, Tally { served: 3, failed: u32::MAX }];

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
 use shoal_routing::encryption::Wireguard;
@@ -23,6 +22,7 @@ use super::Wiring;
 use super::message::Message;
 use super::queries::Queries;
 use super::surveys::{Survey, Surveys};
+use crate::data_path::enlarge_send_buffer;
 use crate::kernel::Routes;
 
 /// Between two looks at the routes while there is no other node.
@@ -31,8 +31,6 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STALE_AFTER: Duration = Duration::from_secs(staleness::STALE_AFTER as u64);
 /// When a notice about this node's own backends is repeated: at first, and from then on.
 const REPEAT: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// Probes of dead neighbours wait for ARP, and count against the socket's buffer meanwhile.
-const SEND_BUFFER: usize = 8 << 20;
 
 /// What wakes the thread early.
 #[derive(Debug)]
@@ -97,9 +95,7 @@ impl Watcher {
         )?;
         socket.bind(&SocketAddr::new(own.ip(), 0).into())?;
         socket.set_nonblocking(true)?;
-        if setsockopt(&socket, sockopt::SndBufForce, &SEND_BUFFER).is_err() {
-            socket.set_send_buffer_size(SEND_BUFFER)?;
-        }
+        enlarge_send_buffer(&socket)?;
         Ok(Self {
             socket,
             own,
@@ -372,7 +368,11 @@ impl Watcher {
             self.wiring.wireguard.iter().for_each(send);
             return Ok(());
         }
-        let packet = message.write(self.own.ip(), SocketAddr::new(peer.address, self.own.port()));
+        let to = SocketAddr::new(peer.address, self.own.port());
+        let packet = message.write(self.own.ip(), to);
+        if self.wiring.ipsec.covers(peer.address) {
+            return self.wiring.ipsec.send(&packet, self.own.ip(), to);
+        }
         self.socket.send_to(&packet, &SocketAddr::new(peer.address, 0).into()).map(drop)
     }
 }

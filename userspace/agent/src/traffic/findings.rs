@@ -25,6 +25,8 @@ pub(crate) struct Findings {
     pub(crate) stalled: Option<u16>,
     /// Its ejection with the figures, or its recovery.
     pub(crate) outlier: Option<(Condition, String)>,
+    /// A forwarder's shortage of SNAT ports.
+    pub(crate) ports: Option<Condition>,
 }
 
 impl Findings {
@@ -57,7 +59,7 @@ impl Findings {
     pub(crate) fn condition(&self) -> Option<Condition> {
         let not_ready = self.not_ready.as_ref().map(|_| Condition::NotReady);
         let outlier = self.outlier.as_ref().map(|(condition, _)| *condition);
-        self.closed.map(|_| Condition::Closed).max(not_ready).max(outlier)
+        self.closed.map(|_| Condition::Closed).max(not_ready).max(outlier).max(self.ports)
     }
 
     /// The condition and the error of the task's status.

@@ -3,6 +3,7 @@
 //! The counters live in the kernel, so they go on while the daemon is down. They are read only when
 //! somebody asks, and on threads that may block.
 
+mod abandoned;
 mod drift;
 mod flow_log;
 mod host;
@@ -13,6 +14,7 @@ mod source;
 mod tasks;
 mod totals;
 
+pub(crate) use self::abandoned::sweep_flows;
 pub(crate) use self::flow_log::ClientEvents;
 pub use self::flow_log::FlowFilter;
 pub use self::ledger::ServiceFigures;

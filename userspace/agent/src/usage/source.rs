@@ -11,6 +11,7 @@ use shoal_routing::keys::address_bytes;
 use shoal_routing::meter::{Forwarded, Meter, TaskKey};
 
 use super::totals::{Total, Totals};
+use crate::host::sock_diag::SockDiag;
 
 /// The headers of IPv4 and TCP.
 const SEGMENT_BYTES_MIN: u64 = 40;
@@ -108,6 +109,17 @@ impl Source {
             return sent.map(|bytes| bytes / SEGMENT_BYTES_MIN);
         }
         tcp(&read(self.process.join("net/snmp"))?, ["OutSegs"])[0]
+    }
+
+    /// Its TCP sockets, unless it may translate addresses, as a nested container engine does.
+    pub(super) fn sockets(&self) -> Option<SockDiag> {
+        // The file is missing without the kernel module. Each row begins with the entries' number.
+        let conntrack = read(self.process.join("net/stat/nf_conntrack")).unwrap_or_default();
+        let translates = conntrack.lines().nth(1).is_some_and(|row| !row.starts_with("00000000"));
+        if self.is_forwarder || !self.has_network || translates {
+            return None;
+        }
+        SockDiag::open(&File::open(self.process.join("ns/net")).ok()?.into()).ok()
     }
 
     fn forwarded(&self, meter: Option<&dyn Meter>) -> impl Iterator<Item = Forwarded> {

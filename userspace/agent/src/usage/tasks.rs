@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_api::Task;
-use shoal_routing::meter::Meter;
+use shoal_routing::meter::{Meter, PortUse};
 
 use super::drift::Drift;
 use super::flow_log::Readers;
@@ -145,6 +145,12 @@ impl MeasuredTasks {
             source.keys.iter().any(|key| meter.has_connections(*key, max_age) != Some(false))
         };
         tokio::task::spawn_blocking(walk).await.unwrap_or(true)
+    }
+
+    /// The SNAT ports towards a forwarder's server.
+    pub(crate) async fn ports(&self, task_id: &str) -> Option<PortUse> {
+        let (key, meter) = (*self.source(task_id)?.keys.first()?, self.meter.clone()?);
+        tokio::task::spawn_blocking(move || meter.ports(key)).await.ok()?
     }
 
     /// Reads all tasks. Their loops can go on meanwhile.

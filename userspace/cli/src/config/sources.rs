@@ -142,7 +142,7 @@ settings! {{
     /// XDP attach mode on the uplinks.
     xdp: Xdp, "SHOAL_XDP", "MODE", "auto";
     /// Capacity of the flow table, in connections to this node's tasks: 1,024 to 16,777,216. A
-    /// change takes effect at the next reboot.
+    /// larger value takes effect when the daemon restarts, and a smaller one at the next reboot.
     flows_max: Flows, "SHOAL_FLOWS_MAX", "NUMBER", "16,384 for each GiB of memory";
     /// Return path for responses from this node's tasks to clients that connected to another node,
     /// the ingress node.

@@ -15,7 +15,7 @@ use crate::{address, network, volume};
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 /// Drops that cost clients their connections, and that no filter has asked for.
-const HARMFUL_DROPS: [Reason; 10] = [
+const HARMFUL_DROPS: [Reason; 11] = [
     Reason::TcNoTask,
     Reason::TcNoNode,
     Reason::TaskNoBackend,
@@ -26,6 +26,7 @@ const HARMFUL_DROPS: [Reason; 10] = [
     Reason::ExternalNoRoute,
     Reason::WireguardMissing,
     Reason::MeshNotEncrypted,
+    Reason::IpsecCleartext,
 ];
 
 pub(super) async fn examine(client: &Client, state: &Snapshot) -> anyhow::Result<Vec<Finding>> {

@@ -31,21 +31,20 @@ pub(crate) fn clsact_handle(options: &Options) -> TcHandle {
 /// True if there was no filter of ours.
 pub(crate) fn attach_clsact(
     program: &mut SchedClassifier,
-    interface: &str,
+    (interface, side): (&str, TcAttachType),
     handle: TcHandle,
 ) -> Result<bool, Cause> {
     // There may be one already, ours or another's; both are right.
     if let Err(error) = tc::qdisc_add_clsact(interface) {
         debug!(%error, interface, "clsact");
     }
-    let held =
-        SchedClassifierLink::attached(interface, TcAttachType::Ingress, PRIORITY, handle, None)?;
+    let held = SchedClassifierLink::attached(interface, side, PRIORITY, handle, None)?;
     let (id, new) = match program.attach_to_link(held) {
         Ok(id) => (id, false),
         Err(_) => {
             let place = NlOptions { priority: PRIORITY, handle, classid: None };
             let options = TcAttachOptions::Netlink(place);
-            (program.attach_with_options(interface, TcAttachType::Ingress, options)?, true)
+            (program.attach_with_options(interface, side, options)?, true)
         }
     };
     // Dropping it would detach the filter, which must outlive us.
@@ -54,8 +53,7 @@ pub(crate) fn attach_clsact(
 }
 
 /// Removes our clsact filter, if there is one.
-pub(crate) fn detach_clsact(interface: &str, handle: TcHandle) {
-    let held =
-        SchedClassifierLink::attached(interface, TcAttachType::Ingress, PRIORITY, handle, None);
+pub(crate) fn detach_clsact((interface, side): (&str, TcAttachType), handle: TcHandle) {
+    let held = SchedClassifierLink::attached(interface, side, PRIORITY, handle, None);
     drop(held);
 }

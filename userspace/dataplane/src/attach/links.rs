@@ -28,6 +28,8 @@ use crate::options::{Options, TcMode, XdpMode};
 
 /// Name of uplinks' pinned links.
 const UPLINK_TC: &str = "uplink-tc";
+/// The same for the IPsec guard.
+const GUARD_TC: &str = "ipsec-tc";
 
 type Cause = Box<dyn StdError + Send + Sync>;
 
@@ -132,7 +134,7 @@ impl Links {
         self.hooks.pins.remove_links(name, &[])
     }
 
-    /// Puts a TC program on an interface's ingress, instead of the one that the last process put
+    /// Puts a TC program on an interface, instead of the one that the last process put
     /// there as `name`. True if there was none.
     pub(crate) fn put_tc(
         &mut self,
@@ -156,12 +158,19 @@ impl Links {
     ///
     /// * `mode` - `None` where XDP is not considered.
     /// * `must` - native XDP that is asked for and refused is an error. Else TC does its work.
+    /// * `has_ipsec` - the host has IPsec policies. No guard could see what XDP sends.
     pub(crate) fn attach_uplink(
         &mut self,
-        mode: Option<XdpMode>,
-        must: bool,
+        (mode, must): (Option<XdpMode>, bool),
+        has_ipsec: bool,
         uplink: &Interface,
     ) -> Result<Attached, LoadError> {
+        self.xdp.is_paused = has_ipsec;
+        let new_guard = has_ipsec && self.put_tc(programs::IPSEC_TC, GUARD_TC, uplink)?;
+        if !has_ipsec {
+            self.hooks.pins.remove_link_on(GUARD_TC, uplink.index)?;
+            detach_clsact((&uplink.name, TcAttachType::Egress), self.hooks.handle);
+        }
         let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
         let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
         offloads::turn_lro_off(&self.hooks.pins, uplink);
@@ -169,7 +178,7 @@ impl Links {
             Some(mode) => self.xdp.attach(&self.ebpf, (mode, must), uplink)?,
             None => ("off", false),
         };
-        Ok(Attached { xdp, new: usize::from(new_tc) + usize::from(new_xdp) })
+        Ok(Attached { xdp, new: [new_guard, new_tc, new_xdp].map(usize::from).iter().sum() })
     }
 
     /// Takes uplinks' programs from all interfaces but these, by index.
@@ -181,6 +190,7 @@ impl Links {
         others: impl Iterator<Item = &'a Interface>,
     ) -> Result<(), Error> {
         self.hooks.pins.remove_links(UPLINK_TC, uplinks)?;
+        self.hooks.pins.remove_links(GUARD_TC, uplinks)?;
         self.xdp.leave(uplinks)?;
         others.for_each(|interface| release(&self.hooks.pins, interface, self.hooks.handle));
         Ok(())
@@ -198,8 +208,9 @@ impl LentProgram {
     /// Always as a filter: it goes with the task's namespace, where a link's pin would stay.
     pub(crate) fn put_on_loopback(self, netns: BorrowedFd<'_>) -> Result<(), Error> {
         let Self { name, mut program, hooks } = self;
-        let attached =
-            sys::in_netns(netns, || Ok(attach_clsact(&mut program, LOOPBACK, hooks.handle)));
+        let attached = sys::in_netns(netns, || {
+            Ok(attach_clsact(&mut program, (LOOPBACK, side_of(name)), hooks.handle))
+        });
         let attached = attached.map_err(Error::io("enter the task's namespace"))?;
         let interface = LOOPBACK.to_owned();
         attached.map(drop).map_err(|cause| Error::Attach { program: name, interface, cause })
@@ -215,28 +226,31 @@ impl TcHooks {
     ) -> Result<bool, Error> {
         let attach_failed =
             |cause: Cause| Error::Attach { program, interface: interface.name.clone(), cause };
-        let pins = &self.pins;
+        let (pins, side) = (&self.pins, side_of(program));
         let by_tcx = match (self.tc, self.mode) {
             (Some(Tc::Clsact), _) | (None, TcMode::Clsact) => None,
-            (Some(Tc::Tcx), _) | (None, TcMode::Tcx) => {
-                Some(Self::attach_tcx(pins, classifier, name, interface).map_err(attach_failed)?)
-            }
-            (None, TcMode::Auto) => match Self::attach_tcx(pins, classifier, name, interface) {
-                Ok(new) => Some(new),
-                Err(error) => {
-                    info!(%error, "tcx is not supported: using clsact filters");
-                    None
+            (Some(Tc::Tcx), _) | (None, TcMode::Tcx) => Some(
+                Self::attach_tcx(pins, classifier, name, (interface, side))
+                    .map_err(attach_failed)?,
+            ),
+            (None, TcMode::Auto) => {
+                match Self::attach_tcx(pins, classifier, name, (interface, side)) {
+                    Ok(new) => Some(new),
+                    Err(error) => {
+                        info!(%error, "tcx is not supported: using clsact filters");
+                        None
+                    }
                 }
-            },
+            }
         };
         if let Some(new) = by_tcx {
             // A filter of an earlier start in the other mode would see each packet again.
-            detach_clsact(&interface.name, self.handle);
+            detach_clsact((&interface.name, side), self.handle);
             self.tc = Some(Tc::Tcx);
             Ok(new)
         } else {
-            let new =
-                attach_clsact(classifier, &interface.name, self.handle).map_err(attach_failed)?;
+            let new = attach_clsact(classifier, (&interface.name, side), self.handle)
+                .map_err(attach_failed)?;
             self.pins.remove_link_on(name, interface.index)?;
             self.tc = Some(Tc::Clsact);
             Ok(new)
@@ -247,7 +261,7 @@ impl TcHooks {
         pins: &Pins,
         program: &mut SchedClassifier,
         name: &str,
-        interface: &Interface,
+        (interface, side): (&Interface, TcAttachType),
     ) -> Result<bool, Cause> {
         let pin = pins.link(name, interface.index);
         if pin.exists() {
@@ -268,7 +282,7 @@ impl TcHooks {
         }
         let id = program.attach_with_options(
             &interface.name,
-            TcAttachType::Ingress,
+            side,
             TcAttachOptions::TcxOrder(LinkOrder::first()),
         )?;
         let link: FdLink = program.take_link(id)?.try_into()?;
@@ -308,9 +322,16 @@ fn classifier<'a>(
 
 /// Takes from an interface what no pin holds: our clsact filter, and what native XDP changed.
 pub(crate) fn release(pins: &Pins, interface: &Interface, handle: TcHandle) {
-    detach_clsact(&interface.name, handle);
+    for side in [TcAttachType::Ingress, TcAttachType::Egress] {
+        detach_clsact((&interface.name, side), handle);
+    }
     offloads::restore(pins, interface, Offload::RxVlan);
     offloads::restore(pins, interface, Offload::Lro);
+}
+
+/// Where a TC program runs.
+fn side_of(program: &str) -> TcAttachType {
+    if program == programs::IPSEC_TC { TcAttachType::Egress } else { TcAttachType::Ingress }
 }
 
 /// The program that a network's tasks need.

@@ -14,18 +14,21 @@ use shoal_datapath::abi::{
     VIA_INGRESS,
 };
 use shoal_routing::floating::{Announce, Floating};
+use shoal_routing::ipsec::Table;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use crate::attach::links::Links;
 use crate::attach::xdp::is_for_boot;
 use crate::bpf_maps::addresses::Addresses;
+use crate::bpf_maps::ipsec::IpsecPolicies;
 use crate::bpf_maps::own_ports::{self, HostPorts};
 use crate::bpf_maps::tables::Settings;
-use crate::error::LoadError;
+use crate::error::{Error, LoadError};
 use crate::floating::HostView;
 use crate::host::host_link::Routed;
 use crate::host::interfaces::{Choice, HostNetwork, choose, fits};
+use crate::host::ipsec;
 use crate::host::loopback::LOOPBACK;
 use crate::host::net::{Interface, Net};
 use crate::host::routes::{OtherRoutes, overruled};
@@ -52,6 +55,7 @@ pub(crate) struct Uplinks {
     /// last.
     turn: tokio::sync::Mutex<Routed>,
     options: Options,
+    pub(crate) ipsec: Arc<IpsecPolicies>,
     held: Mutex<UplinkState>,
 }
 
@@ -76,6 +80,8 @@ struct UplinkState {
     absent: Absent,
     /// Whether the data path's network was found to carry packets with other nodes' addresses.
     carries_foreign: bool,
+    /// Whether the host has IPsec policies that the programs must not bypass.
+    has_ipsec: bool,
     host_view: watch::Sender<Arc<HostView>>,
 }
 
@@ -106,6 +112,7 @@ impl Uplinks {
             OtherRoutes,
             HostPorts,
         ),
+        ipsec: IpsecPolicies,
         data_path: Interface,
     ) -> Self {
         let held = UplinkState {
@@ -121,9 +128,11 @@ impl Uplinks {
             passed_over: Vec::new(),
             absent: Absent::default(),
             carries_foreign: false,
+            has_ipsec: false,
             host_view: watch::Sender::default(),
         };
-        Self { turn: tokio::sync::Mutex::default(), options, held: Mutex::new(held) }
+        let (turn, ipsec) = (tokio::sync::Mutex::default(), Arc::new(ipsec));
+        Self { turn, options, ipsec, held: Mutex::new(held) }
     }
 
     /// Takes up what is new among the host's interfaces and addresses, and lets go of what is gone.
@@ -133,6 +142,18 @@ impl Uplinks {
     /// followed all the same.
     pub(crate) async fn follow(&self, net: &Net) -> Result<usize, LoadError> {
         self.follow_in_turn(net, &mut *self.turn.lock().await).await
+    }
+
+    /// Reads the host's IPsec policies. The next [`Self::follow`] attaches or removes the guard.
+    pub(crate) fn read_ipsec(&self) -> Result<(), Error> {
+        let policies = ipsec::policies().map_err(Error::io("read the host's IPsec policies"))?;
+        self.ipsec.replace(policies.map(|it| Table::of(&it)))?;
+        let (has_ipsec, mut held) = (self.ipsec.need_guard(), self.held.lock());
+        if std::mem::replace(&mut held.has_ipsec, has_ipsec) != has_ipsec {
+            info!(has_ipsec, "the host's IPsec policies have changed");
+            held.all.iter_mut().for_each(|uplink| uplink.xdp = None);
+        }
+        Ok(())
     }
 
     /// Whether the data path's interface is one without Ethernet headers, or was when last seen.
@@ -424,7 +445,7 @@ impl UplinkState {
         for uplink in self.all.iter_mut().filter(|uplink| uplink.xdp.is_none()) {
             let must = uplink.interface.index == self.data_path.index;
             let mode = uplink.is_main.then_some(mode);
-            match links.attach_uplink(mode, must, &uplink.interface) {
+            match links.attach_uplink((mode, must), self.has_ipsec, &uplink.interface) {
                 Ok(attached) => {
                     uplink.xdp = Some(attached.xdp);
                     uplink.refusal = None;

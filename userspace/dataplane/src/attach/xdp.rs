@@ -29,6 +29,8 @@ pub(crate) struct XdpLinks {
     without: BTreeMap<u32, String>,
     /// Interfaces that do not leave VLAN tags in their frames, by index.
     untagged: BTreeSet<u32>,
+    /// The root program is to pass every packet to TC. It stays attached, so no link is reset.
+    pub(super) is_paused: bool,
 }
 
 /// How XDP runs on an uplink, and whether its program was not there yet.
@@ -36,7 +38,7 @@ pub(crate) type Runs = (&'static str, bool);
 
 impl XdpLinks {
     pub(crate) fn new(pins: Pins) -> Self {
-        Self { pins, without: BTreeMap::new(), untagged: BTreeSet::new() }
+        Self { pins, without: BTreeMap::new(), untagged: BTreeSet::new(), is_paused: false }
     }
 
     /// Puts the program on an uplink as `mode` says, or swaps the one that is there.
@@ -56,6 +58,7 @@ impl XdpLinks {
         };
         if !self.without.contains_key(&uplink.index) {
             let why = match self.put(ebpf, mode, uplink) {
+                Ok((_, new)) if self.is_paused => return Ok(("off", new)),
                 Ok(runs) => return Ok(runs),
                 Err(cause) => chain(cause.as_ref()),
             };
@@ -85,7 +88,8 @@ impl XdpLinks {
 
     /// Why an interface has none, if that was found out.
     pub(crate) fn why_not(&self, ifindex: u32) -> Option<&str> {
-        self.without.get(&ifindex).map(String::as_str)
+        let paused = self.is_paused.then_some("the host has IPsec policies");
+        self.without.get(&ifindex).map(String::as_str).or(paused)
     }
 
     /// Whether an interface has the program in its driver.
@@ -158,7 +162,11 @@ impl XdpLinks {
     fn link(&self, ebpf: &Ebpf, name: &'static str, uplink: &Interface) -> Result<bool, Cause> {
         let missing = Error::Object { what: "program", name: programs::INGRESS_XDP };
         let mut root = XdpRoot::open(&self.pins)?;
-        root.call(ebpf.program(programs::INGRESS_XDP).ok_or(missing)?.fd()?)?;
+        if self.is_paused {
+            root.pause()?;
+        } else {
+            root.call(ebpf.program(programs::INGRESS_XDP).ok_or(missing)?.fd()?)?;
+        }
         root.attach(name, uplink.index)
     }
 }

@@ -56,6 +56,11 @@ impl<'p> XdpRoot<'p> {
         Ok(self.array.set(0, program, 0)?)
     }
 
+    /// Has it pass every packet, until the next [`Self::call`].
+    pub(crate) fn pause(&mut self) -> Result<(), Error> {
+        maps::gone(self.array.clear_index(&0), ARRAY)
+    }
+
     /// Attaches it by the link of that name. True if there was no link yet.
     ///
     /// The kernel does not disturb a driver that has it already.

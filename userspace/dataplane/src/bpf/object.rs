@@ -19,7 +19,8 @@ use shoal_datapath::abi::{FRAGMENTS_MAX, SNAT_MAX, maps};
 use tracing::{debug, warn};
 
 use crate::bpf::pins::Pins;
-use crate::bpf_maps::flow_table;
+use crate::bpf_maps::flow_growth;
+use crate::bpf_maps::flow_table::{self, Sizes};
 use crate::error::{Error, LoadError};
 use crate::options::Options;
 
@@ -43,6 +44,7 @@ struct Kept {
 
 /// Opens the object with the maps that are pinned.
 pub(crate) fn load(pins: &Pins, options: &Options) -> Result<Ebpf, LoadError> {
+    flow_growth::put_aside_if_smaller(&pins.maps(), flow_sizes(pins, options).open)?;
     let mut ebpf = open(pins, options, OBJECT)?;
     let dir = pins.programs().join(DIGEST);
     if let Err(error) = make_only(&pins.programs(), &dir) {
@@ -77,22 +79,26 @@ fn open(pins: &Pins, options: &Options, compressed: &[u8]) -> Result<Ebpf, LoadE
         loader.map_pin_path(name, pins.maps().join(name));
     }
     let processors = nr_cpus().unwrap_or(1);
-    let by_memory = flow_table::default_capacity();
-    let [(name, sets), overflow @ ..] = flow_table::sizes(options.flows_max.unwrap_or(by_memory));
-    loader.map_max_entries(name, sets);
-    let egress = by_memory.min(SNAT_MAX);
-    let others = [
+    let Sizes { sets, open, weak } = flow_sizes(pins, options);
+    loader.map_max_entries(maps::FLOW_SETS, sets).map_max_entries(maps::FLOWS, open);
+    let egress = flow_table::default_capacity().min(SNAT_MAX);
+    let lru_maps = [
+        (maps::FLOWS_UNCONFIRMED, weak),
         (maps::SNAT, egress),
         (maps::SNAT_UNANSWERED, egress / 2),
         (maps::SNAT_PORTS, egress / 2),
         (maps::FRAGMENTS, FRAGMENTS_MAX),
     ];
-    for (name, entries) in overflow.into_iter().chain(others) {
+    for (name, entries) in lru_maps {
         loader.map_max_entries(name, lru_entries(entries, processors));
     }
     loader
         .load(&object)
         .map_err(|error| LoadError::Feature { feature: "create the BPF maps", cause: error.into() })
+}
+
+fn flow_sizes(pins: &Pins, options: &Options) -> Sizes {
+    Sizes::in_dir(&pins.maps(), options.flows_max.unwrap_or_else(flow_table::default_capacity))
 }
 
 /// Before Linux 6.16, each CPU sets 128 entries of an LRU map aside: of a small one, none would be

@@ -91,6 +91,11 @@ pub(crate) fn connected_forwarders(dir: &Path, now: u32) -> Result<BTreeSet<Task
     Ok(connected)
 }
 
+/// The flows that have a binding, by the map that is pinned in `dir`.
+pub(crate) fn bound_flows(dir: &Path) -> Result<Option<HashMap<MapData, FlowKey, SnatKey>>, Error> {
+    LazyHash::open_inner(dir, maps::BINDING_KEYS)
+}
+
 impl Sweep {
     /// Whether the next run should follow soon.
     pub(crate) fn is_busy(&self) -> bool {

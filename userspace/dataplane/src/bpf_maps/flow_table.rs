@@ -4,9 +4,12 @@
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use aya::maps::{Array, HashMap, IterableMap as _, MapData};
-use shoal_datapath::abi::{FLOWS_PER_SET, Flow, FlowKey, FlowSet, FlowShape, OVERFLOW_MIN, maps};
+use aya::maps::{Array, HashMap, IterableMap as _, MapData, MapInfo};
+use shoal_datapath::abi::{
+    FLOWS_PER_SET, Flow, FlowKey, FlowSet, FlowShape, OPEN_OVERFLOW_MIN, OVERFLOW_MIN, maps,
+};
 use shoal_datapath::conntrack::table::{Access, Place, SharedSet, Tick, is_weak};
+use shoal_routing::meter::Fill;
 
 use crate::bpf::sys::{self, MappedSets};
 use crate::bpf_maps::maps::{failed, fd, io_failed, open, remove};
@@ -29,10 +32,33 @@ fn capacity_for(memory: u64) -> u32 {
 }
 
 /// The number of entries of each of its maps.
-pub(crate) fn sizes(capacity: u32) -> [(&'static str, u32); 3] {
-    let overflow = (capacity / 16).max(OVERFLOW_MIN);
-    let sets = capacity.div_ceil(FLOWS_PER_SET).max(1);
-    [(maps::FLOW_SETS, sets), (maps::FLOWS, overflow), (maps::FLOWS_UNCONFIRMED, overflow)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Sizes {
+    pub(crate) sets: u32,
+    /// Of the overflow map for open connections.
+    pub(crate) open: u32,
+    /// Of the one for all other flows.
+    pub(crate) weak: u32,
+}
+
+impl Sizes {
+    /// For `capacity` flows, with the sets that are pinned in `dir` if there are any.
+    pub(crate) fn in_dir(dir: &Path, capacity: u32) -> Self {
+        let pinned = MapInfo::from_pin(dir.join(maps::FLOW_SETS));
+        Self::of(capacity, pinned.ok().map(|sets| sets.max_entries()))
+    }
+
+    fn of(capacity: u32, pinned_sets: Option<u32>) -> Self {
+        let wanted = capacity.div_ceil(FLOWS_PER_SET).max(1);
+        let sets = pinned_sets.unwrap_or(wanted);
+        let open = usual_overflow(sets) + wanted.saturating_sub(sets) * FLOWS_PER_SET;
+        Self { sets, open, weak: (capacity / 16).max(OVERFLOW_MIN) }
+    }
+}
+
+/// Entries for the open connections that find their set full when the sets are at their capacity.
+fn usual_overflow(sets: u32) -> u32 {
+    (sets * FLOWS_PER_SET / 16).max(OPEN_OVERFLOW_MIN)
 }
 
 /// A node's flow table.
@@ -41,6 +67,8 @@ pub struct FlowTable {
     shape: Array<MapData, FlowShape>,
     /// In the order of lookups. aya has one type for hash maps with and without LRU eviction.
     overflow: [(HashMap<MapData, FlowKey, Flow>, &'static str); 2],
+    /// [`Sizes::open`].
+    open_max: u32,
 }
 
 impl FlowTable {
@@ -50,7 +78,9 @@ impl FlowTable {
     /// One is missing or has another type.
     pub fn open(dir: &Path) -> Result<Self, Error> {
         let overflow = |name| Ok::<_, Error>((open(&dir.join(name), name)?, name));
+        let open_map = MapInfo::from_pin(dir.join(maps::FLOWS)).map_err(failed(maps::FLOWS))?;
         Ok(Self {
+            open_max: open_map.max_entries(),
             sets: open(&dir.join(maps::FLOW_SETS), maps::FLOW_SETS)?,
             shape: open(&dir.join(maps::FLOW_SHAPE), maps::FLOW_SHAPE)?,
             overflow: [overflow(maps::FLOWS)?, overflow(maps::FLOWS_UNCONFIRMED)?],
@@ -60,7 +90,8 @@ impl FlowTable {
     /// The number of flows that it was made for.
     #[must_use]
     pub fn capacity(&self) -> u32 {
-        self.sets.len() * FLOWS_PER_SET
+        let sets = self.sets.len();
+        sets * FLOWS_PER_SET + self.open_max.saturating_sub(usual_overflow(sets))
     }
 
     /// Lets programs use the sets, unless they do. No program of a release without sets may run.
@@ -105,25 +136,42 @@ impl FlowTable {
     }
 
     /// The number of flows that are confirmed and have not ended.
-    pub(crate) fn open_flows(&self) -> Result<usize, Error> {
+    pub(crate) fn open_flows(&self) -> Result<u64, Error> {
         let now = now();
-        let mut open = self.map_sets()?.iter().map(|set| set.open_flows(now)).sum();
-        let (map, name) = &self.overflow[0];
-        // Earlier releases left ended flows in it.
-        sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, flows| {
-            open += keys.iter().zip(flows).filter(|(key, flow)| !is_weak(key, flow)).count();
-        })
-        .map_err(io_failed(name))?;
-        Ok(open)
+        let in_sets: u64 = self.map_sets()?.iter().map(|set| set.open_flows(now) as u64).sum();
+        Ok(in_sets + self.overflowed()?.used)
+    }
+
+    /// How full the overflow map of open connections is. While it is full, a connection whose set
+    /// is full is refused.
+    pub(crate) fn overflowed(&self) -> Result<Fill, Error> {
+        let ((map, name), mut used) = (&self.overflow[0], 0);
+        sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, _| used += keys.len())
+            .map_err(io_failed(name))?;
+        Ok(Fill { used: used as u64, capacity: self.open_max.into() })
     }
 
     /// Removes the flows whose key is `unwanted`, and returns their number.
     pub(crate) fn remove(&mut self, unwanted: impl Fn(&FlowKey) -> bool) -> Result<usize, Error> {
-        let mut removed = self.map_sets()?.iter().map(|set| set.remove(&unwanted)).sum();
+        self.remove_flows(|key, _| unwanted(key))
+    }
+
+    /// The same for open connections only.
+    pub(crate) fn remove_open(
+        &mut self,
+        unwanted: impl Fn(&FlowKey) -> bool,
+    ) -> Result<usize, Error> {
+        self.remove_flows(|key, flow| !is_weak(key, flow) && unwanted(key))
+    }
+
+    fn remove_flows(&mut self, unwanted: impl Fn(&FlowKey, &Flow) -> bool) -> Result<usize, Error> {
+        let of_set = |set: &SharedSet| set.remove(|it| unwanted(&it.key, &it.flow));
+        let mut removed = self.map_sets()?.iter().map(of_set).sum();
         for (map, name) in self.overflow.iter_mut().rev() {
             let mut found = Vec::new();
-            sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, _| {
-                found.extend(keys.iter().filter(|key| unwanted(key)));
+            sys::walk_hash::<FlowKey, Flow>(map.map().fd().as_fd(), |keys, flows| {
+                let all = keys.iter().zip(flows);
+                found.extend(all.filter(|(key, flow)| unwanted(key, flow)).map(|(key, _)| *key));
             })
             .map_err(io_failed(name))?;
             found.iter().try_for_each(|key| remove(map, key, name))?;
@@ -179,5 +227,12 @@ mod tests {
         let of_gib = |gib: u64| capacity_for(gib << 30);
         assert_eq!([0, 4, 8, 32].map(of_gib), [65_536, 65_536, 131_072, 524_288]);
         assert_eq!([256, 4_096].map(of_gib), [4_194_304; 2]);
+    }
+
+    #[test]
+    fn the_overflow_map_holds_what_pinned_sets_lack() {
+        assert_eq!(Sizes::of(1_200, None), Sizes { sets: 100, open: 16_384, weak: 8_192 });
+        assert_eq!(Sizes::of(12_000, Some(100)).open, 16_384 + 10_800);
+        assert_eq!(Sizes::of(1_200, Some(100_000)).open, 75_000);
     }
 }

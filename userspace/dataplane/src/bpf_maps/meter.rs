@@ -6,19 +6,23 @@ use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aya::maps::{Array, HashMap, IterableMap as _, MapData, PerCpuArray, PerCpuHashMap, RingBuf};
+use aya::maps::{
+    Array, HashMap, IterableMap as _, MapData, MapError, PerCpuArray, PerCpuHashMap, RingBuf,
+};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
     Config, Connections, Counter, Counters, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOW_LOG_BYTES,
-    FlowLogState, FlowRecord, SNAT_PORT_MIN, SnatEntry, SnatKey, TaskKey, maps,
+    FlowKey, FlowLogState, FlowRecord, SNAT_PORT_MIN, SnatEntry, SnatKey, TaskKey, maps,
 };
 use shoal_datapath::external::binding_ports;
 use shoal_datapath::{Reason, holds_port};
-use shoal_routing::meter::{Fill, Forwarded, Meter, Occupancy};
+use shoal_routing::meter::{Fill, Forwarded, Meter, Occupancy, PortUse};
 use tracing::{debug, warn};
 
 use crate::bpf::sys;
-use crate::bpf_maps::bindings::{Census, Sweep, connected_forwarders};
+use crate::bpf_maps::binding_ports::{Activity, BindingPorts};
+use crate::bpf_maps::bindings::{Census, Sweep, bound_flows, connected_forwarders};
+use crate::bpf_maps::flow_sweep::FlowSweep;
 use crate::bpf_maps::flow_table::FlowTable;
 use crate::bpf_maps::forwarders::Forwarders;
 use crate::bpf_maps::inner_maps::ServiceReader;
@@ -36,6 +40,7 @@ pub(crate) struct MapMeter {
     config: Array<MapData, Config>,
     endpoints: HashMap<MapData, EndpointKey, Endpoint>,
     flows: FlowTable,
+    pub(crate) flow_sweep: FlowSweep,
     /// The answered flows, then the others.
     snat: [HashMap<MapData, SnatKey, SnatEntry>; 2],
     log: Mutex<FlowLog>,
@@ -43,6 +48,7 @@ pub(crate) struct MapMeter {
     /// As of the last sweep of the bindings: [`Forwarded::vanished`], and [`Census::busiest`].
     swept: Mutex<(BTreeMap<TaskKey, u64>, u64)>,
     sweeping: Mutex<()>,
+    ports: Mutex<BindingPorts>,
     /// Where the maps are pinned.
     dir: PathBuf,
     /// The last result of [`connected_forwarders`], and when that began.
@@ -73,11 +79,13 @@ impl MapMeter {
             config: map!(CONFIG),
             endpoints: map!(ENDPOINTS),
             flows: FlowTable::open(dir)?,
+            flow_sweep: FlowSweep::open(dir)?,
             snat: [map!(SNAT), map!(SNAT_UNANSWERED)],
             log: Mutex::new(FlowLog { records, tasks, state, lost: 0 }),
             forwarders: Forwarders::open(dir)?,
             swept: Mutex::default(),
             sweeping: Mutex::default(),
+            ports: Mutex::default(),
             dir: dir.to_owned(),
             connected: Mutex::default(),
         })
@@ -142,7 +150,7 @@ impl MapMeter {
         let fill =
             |used: usize, capacity: u32| Fill { used: used as u64, capacity: capacity.into() };
         Ok(Occupancy {
-            flows: fill(self.flows.open_flows()?, self.flows.capacity()),
+            flows: Fill { used: self.flows.open_flows()?, capacity: self.flows.capacity().into() },
             snat: fill(answered, snat_max),
             endpoints: fill(
                 self.endpoints.keys().take(ENDPOINTS_MAX as usize).count(),
@@ -181,6 +189,25 @@ impl Meter for MapMeter {
         Some(connected.as_ref()?.1.contains(&forwarder))
     }
 
+    fn ports(&self, forwarder: TaskKey) -> Option<PortUse> {
+        let activity = || {
+            let counters = by_reason(&self.reasons)?;
+            let packets = |reason: Reason| counters[reason.index() as usize].packets;
+            let config = self.config.get(&0, 0).map_err(failed(maps::CONFIG))?;
+            Ok(Activity {
+                bound: packets(Reason::FlowNew),
+                refused: packets(Reason::ExternalNoPort),
+                ports: binding_ports(&config)[1].into(),
+                now: uptime_seconds(),
+            })
+        };
+        let server = self.forwarders.get(forwarder)?.server;
+        let ports = self.ports.lock().towards(&server, &self.dir, activity);
+        ports
+            .inspect_err(|error| debug!(%error, "cannot count the ports to external backends"))
+            .ok()
+    }
+
     fn ingress(&self, ring: u16) -> Option<Counter> {
         let (packets, bytes) = self.services.lock().read(ring).ok()?;
         Some(Counter { packets, bytes })
@@ -192,6 +219,21 @@ impl Meter for MapMeter {
 
     fn occupancy(&self) -> Option<Occupancy> {
         self.walk().inspect_err(|error| debug!(%error, "cannot iterate over the BPF maps")).ok()
+    }
+
+    fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool) {
+        let swept = bound_flows(&self.dir).and_then(|bound| {
+            let forwarders = self.forwarders.all();
+            self.flow_sweep.run(|flow| match &bound {
+                Some(bound) if forwarders.contains_key(&TaskKey::of(flow)) => {
+                    matches!(bound.get(flow, 0), Err(MapError::KeyNotFound))
+                }
+                _ => is_abandoned(flow),
+            })
+        });
+        if let Err(error) = swept {
+            warn!(%error, "cannot remove abandoned connections from the flow table");
+        }
     }
 
     fn log_flows(&self, tasks: &BTreeMap<TaskKey, u32>) -> Result<(), String> {

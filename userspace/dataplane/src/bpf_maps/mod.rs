@@ -2,12 +2,16 @@
 
 pub(crate) mod address_links;
 pub(crate) mod addresses;
+pub(crate) mod binding_ports;
 pub(crate) mod bindings;
 pub(crate) mod endpoint_cache;
 pub(crate) mod endpoints;
+pub(crate) mod flow_growth;
+pub(crate) mod flow_sweep;
 pub(crate) mod flow_table;
 pub(crate) mod forwarders;
 pub(crate) mod inner_maps;
+pub(crate) mod ipsec;
 pub(crate) mod maps;
 pub(crate) mod meter;
 pub(crate) mod nodes;

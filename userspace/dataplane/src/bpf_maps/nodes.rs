@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap};
 use std::net::Ipv6Addr;
+use std::sync::Arc;
 
 use aya::maps::{Array, HashMap, MapData};
 use ipnetwork::IpNetwork;
@@ -14,6 +15,7 @@ use shoal_datapath::abi::{
 use tracing::debug;
 
 use crate::bpf::sys;
+use crate::bpf_maps::ipsec::IpsecPolicies;
 use crate::bpf_maps::maps::{failed, fd, remove};
 use crate::error::Error;
 
@@ -36,6 +38,8 @@ pub(crate) struct Nodes {
     hops: StdHashMap<Address, Hop>,
     /// Networks whose nodes may send by any way; `None` for all.
     allowed: Option<Vec<IpNetwork>>,
+    /// The nodes that it authenticates may do so, too.
+    ipsec: Arc<IpsecPolicies>,
 }
 
 impl Nodes {
@@ -46,7 +50,7 @@ impl Nodes {
         numbers: HashMap<MapData, Address, u32>,
         hints: Array<MapData, u32>,
         other_macs: Array<MapData, [u64; 2]>,
-        allowed: Option<Vec<IpNetwork>>,
+        (allowed, ipsec): (Option<Vec<IpNetwork>>, Arc<IpsecPolicies>),
     ) -> Result<Self, Error> {
         let mut nodes = Self {
             map,
@@ -56,6 +60,7 @@ impl Nodes {
             wanted: BTreeMap::new(),
             hops: StdHashMap::new(),
             allowed,
+            ipsec,
         };
         nodes.hops = nodes.read_hops()?;
         // The last process may have allowed others.
@@ -162,7 +167,8 @@ impl Nodes {
             self.hops.get(&address).copied().unwrap_or_default();
         let ip = Ipv6Addr::from(address).to_canonical();
         let has_it = |networks: &Vec<IpNetwork>| networks.iter().any(|it| it.contains(ip));
-        let flags = if self.allowed.as_ref().is_none_or(has_it) { ANY_WAY } else { 0 };
+        let is_allowed = self.allowed.as_ref().is_none_or(has_it) || self.ipsec.authenticate(ip);
+        let flags = if is_allowed { ANY_WAY } else { 0 };
         let inner_mtu = if ip.is_ipv4() { 0 } else { mtu.saturating_sub(OVERHEAD_IPV6) };
         let node = Node { address, next_hop, source, ifindex, mtu, inner_mtu, flags, number };
         self.map.set(number.into(), node, 0).map_err(failed(maps::NODES))
@@ -173,8 +179,13 @@ impl Nodes {
         let wanted = self.wanted.clone();
         let before = std::mem::replace(&mut self.hops, hops);
         for (number, address) in wanted {
-            if before.get(&address) != self.hops.get(&address) {
-                debug!(node.number = number, hop = ?self.hops.get(&address), "next hop");
+            let hop = self.hops.get(&address);
+            let has_changed = before.get(&address) != hop;
+            if has_changed {
+                debug!(node.number = number, ?hop, "next hop");
+            }
+            // The flags of a node without a next hop follow the IPsec policies.
+            if has_changed || hop.is_none() {
                 self.write(number, address)?;
             }
         }

@@ -34,8 +34,8 @@ use tracing::{debug, warn};
 use crate::attach::uplinks::Uplinks;
 use crate::bpf_maps::nodes::{Hop, Nodes};
 use crate::error::Error;
-use crate::host::forwarding;
 use crate::host::net::{Interface, Net};
+use crate::host::{forwarding, ipsec};
 use crate::options::Options;
 
 /// Everything is read again after this long without a report: a guard against what we did not
@@ -113,6 +113,7 @@ async fn keep_fresh(shared: Arc<Shared>) -> End {
     loop {
         let ended = tokio::select! {
             ended = follow(&shared, &mut managed) => ended,
+            ended = follow_ipsec(&shared) => ended,
             ended = forwarding::keep_enabled(&vxlan) => ended.map_err(Error::io("read netconf reports")),
         };
         if let Err(error) = ended {
@@ -155,6 +156,20 @@ async fn follow(shared: &Shared, managed: &mut BTreeSet<(u32, IpAddr)>) -> Resul
                 return Ok(());
             }
         }
+    }
+}
+
+/// The guard comes first, so that a covered peer's packets are dropped until its next hop is gone.
+async fn follow_ipsec(shared: &Shared) -> Result<(), Error> {
+    let mut changes = ipsec::Changes::subscribe().map_err(Error::io("watch IPsec policies"))?;
+    let net = Net::open().map_err(Error::io("open a netlink socket"))?;
+    loop {
+        shared.uplinks.read_ipsec()?;
+        if let Err(error) = shared.uplinks.follow(&net).await {
+            debug!(%error, "failed to attach to some uplinks");
+        }
+        shared.changed.notify_one();
+        changes.next().await.map_err(Error::io("watch IPsec policies"))?;
     }
 }
 
@@ -205,6 +220,10 @@ async fn resolve(
     let mut now_managed = BTreeSet::new();
     for address in addresses {
         let node = Ipv6Addr::from(*address).to_canonical();
+        // Only the kernel's VXLAN device passes packets through IPsec.
+        if uplinks.ipsec.cover(node) {
+            continue;
+        }
         // Rules may select a table by the source. IPv4 refuses one that is missing for a moment.
         let way = match route(net, node, Some(uplinks.options().data_path_addr)).await {
             None => route(net, node, None).await,

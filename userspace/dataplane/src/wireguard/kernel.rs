@@ -1,24 +1,21 @@
 //! Configures the kernel's WireGuard over generic netlink. Calls block.
 
-use std::fmt::Debug;
 use std::io;
 use std::net::IpAddr;
 
 use netlink_packet_generic::ctrl::nlas::GenlCtrlAttrs;
 use netlink_packet_generic::ctrl::{GenlCtrl, GenlCtrlCmd};
-use netlink_packet_generic::{GenlFamily, GenlHeader, GenlMessage};
+use netlink_packet_generic::{GenlFamily as _, GenlMessage};
 use netlink_packet_wireguard::{
     WireguardAddressFamily, WireguardAllowedIp, WireguardAllowedIpAttr as Allowed,
     WireguardAttribute as Attribute, WireguardCmd, WireguardDeviceFlags, WireguardMessage,
     WireguardPeer, WireguardPeerAttribute as OfPeer, WireguardPeerFlags,
 };
-use rtnetlink::packet_core::{
-    Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
-    ParseableParametrized,
-};
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use rtnetlink::sys::{Socket, SocketAddr, protocols::NETLINK_GENERIC};
 
 use super::driver::{Change, Held, KEEPALIVE, NewPeer};
+use crate::host::netlink::exchange;
 
 /// Peers in one message, whose list may have 64 KiB.
 const PEERS_MAX: usize = 200;
@@ -116,7 +113,8 @@ impl Family {
         socket.connect(&SocketAddr::new(0, 0))?;
         let nlas = vec![GenlCtrlAttrs::FamilyName(WireguardMessage::family_name().to_owned())];
         let request = GenlMessage::from_payload(GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas });
-        let mut found = exchange(&socket, request, NLM_F_ACK)?.into_iter().flat_map(|it| it.nlas);
+        let mut found =
+            exchange(&socket, request, NLM_F_ACK)?.into_iter().flat_map(|it| it.payload.nlas);
         let id = found.find_map(|attribute| match attribute {
             GenlCtrlAttrs::FamilyId(id) => Some(id),
             _ => None,
@@ -132,39 +130,6 @@ impl Family {
     ) -> io::Result<Vec<WireguardMessage>> {
         let mut request = GenlMessage::from_payload(WireguardMessage { cmd, attributes });
         request.set_resolved_family_id(self.id);
-        exchange(&self.socket, request, flags)
-    }
-}
-
-/// Sends a request, and reads up to its acknowledgement or the end of its dump.
-fn exchange<F>(socket: &Socket, request: GenlMessage<F>, flags: u16) -> io::Result<Vec<F>>
-where
-    F: GenlFamily + Emitable + ParseableParametrized<[u8], GenlHeader> + Debug,
-{
-    let mut request = NetlinkMessage::from(request);
-    request.header.flags = NLM_F_REQUEST | flags;
-    request.finalize();
-    let mut bytes = zeroize::Zeroizing::new(vec![0; request.buffer_len()]);
-    request.serialize(&mut bytes);
-    socket.send(&bytes, 0)?;
-    let mut responses = Vec::new();
-    loop {
-        let bytes = zeroize::Zeroizing::new(socket.recv_from_full()?.0);
-        let mut rest = bytes.as_slice();
-        while !rest.is_empty() {
-            // The parser's error would quote the message, and so the private key.
-            let message = NetlinkMessage::<GenlMessage<F>>::deserialize(rest);
-            let message = message.map_err(|_| io::Error::other("invalid netlink response"))?;
-            rest = rest.get((message.header.length as usize).next_multiple_of(4)..).unwrap_or(&[]);
-            match message.payload {
-                NetlinkPayload::InnerMessage(inner) => responses.push(inner.payload),
-                NetlinkPayload::Error(error) if error.code.is_some() => return Err(error.to_io()),
-                NetlinkPayload::Done(done) if done.code < 0 => {
-                    return Err(io::Error::from_raw_os_error(-done.code));
-                }
-                NetlinkPayload::Error(_) | NetlinkPayload::Done(_) => return Ok(responses),
-                _ => {}
-            }
-        }
+        Ok(exchange(&self.socket, request, flags)?.into_iter().map(|it| it.payload).collect())
     }
 }

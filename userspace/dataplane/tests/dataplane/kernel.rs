@@ -102,16 +102,18 @@ fn a_restart_changes_nothing_that_was_right() {
 }
 
 #[test]
-fn a_pinned_flow_table_keeps_its_size_and_that_is_no_trouble() {
+fn a_pinned_flow_table_grows_at_a_restart_and_shrinks_only_at_a_reboot() {
     needs_root!();
     let mut host = Host::alone();
-    for (flows_max, pending) in [(1_200, None), (2_400, Some("2400"))] {
+    for (flows_max, held, pending) in
+        [(1_200, "1200", None), (2_400, "2400", None), (1_800, "2400", Some("1800"))]
+    {
         host.options.flows_max = Some(flows_max);
         host.ns.block_on(|| async {
             let dataplane = load(&host.options).await;
             let choices = dataplane.choices();
             let of = |name| choices.iter().find(|(key, _)| key == name).map(|(_, it)| it.as_str());
-            assert_eq!([of("flows_max"), of("flows_max_after_reboot")], [Some("1200"), pending]);
+            assert_eq!([of("flows_max"), of("flows_max_after_reboot")], [Some(held), pending]);
             assert_eq!(dataplane.troubles(), Vec::<String>::new());
         });
     }

@@ -4,8 +4,8 @@
 //! A lookup reads the home entry and the set's headers at once, so most cost one memory latency.
 //!
 //! A new flow takes a free way, or the least valuable one (`victim.rs`). A live flow is never
-//! evicted: where a set is full of those, one goes to the *overflow maps*, two LRU hash maps. The
-//! set notes that, so that misses in all other sets need no hash lookup.
+//! evicted: where a set is full of those, one goes to the *overflow maps*, two hash maps. The set
+//! notes that, so that misses in all other sets need no hash lookup.
 //!
 //! * A writer of a whole entry *hides* it by compare-and-swap of its header, which excludes other
 //!   writers, and publishes it the same way. If the key is then in another way too, it withdraws.
@@ -145,7 +145,8 @@ pub enum Written {
     Contended,
     /// It is, or belongs, in the overflow maps.
     Overflow,
-    /// Another open connection has the key, or the flow to be changed is gone.
+    /// Another open connection has the key, the flow to be changed is gone, or there is no room
+    /// for it as an open connection.
     Refused,
 }
 

@@ -1,4 +1,7 @@
 //! The overflow maps, for flows whose set is full.
+//!
+//! Nothing evicts an open connection. While their map is full, a connection that would need it is
+//! refused: at its SYN, or at the end of its handshake if others have taken the room since.
 
 use super::{
     Access, Place, Set, Tick, Written,
@@ -6,16 +9,17 @@ use super::{
     is_weak, keep_overflow,
 };
 use crate::{
-    abi::{Flow, FlowEntry, FlowKey, FlowShape},
+    abi::{Flow, FlowEntry, FlowKey, FlowShape, UNCONFIRMED},
+    conntrack::flow::is_udp,
     word::Word as _,
 };
 
-/// One of the two LRU hash maps.
+/// One of the two hash maps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OverflowMap {
-    /// For open connections.
+    /// For open connections. An insertion fails when it is full.
     Open,
-    /// For all other flows, so that they evict no idle connection.
+    /// For all other flows, which are evicted in LRU order.
     Weak,
 }
 
@@ -81,9 +85,7 @@ pub trait Storage {
             return self.insert(OverflowMap::Open, entry);
         }
         let is_stored = self.insert(OverflowMap::Weak, entry);
-        if is_stored {
-            self.remove(OverflowMap::Open, &entry.key);
-        }
+        self.remove(OverflowMap::Open, &entry.key);
         is_stored
     }
 
@@ -109,6 +111,11 @@ pub trait Storage {
             self.remove(OverflowMap::Weak, &entry.key);
             return true;
         }
+        // Only an insertion tells whether there is room. `spill` removes it again.
+        let is_handshake = entry.flow.state().has(UNCONFIRMED) && !is_udp(&entry.key);
+        if is_handshake && !self.insert(OverflowMap::Open, entry) {
+            return false;
+        }
         self.note_elsewhere(&entry.key);
         self.spill(entry)
     }
@@ -124,10 +131,17 @@ pub trait Storage {
             return Written::Contended;
         }
         let was_weak = is_weak(&entry.key, &entry.flow.with_state(entry::state_in(change.old)));
-        let has_moved = was_weak != is_weak(&entry.key, &entry.flow) && self.spill(entry);
-        if has_moved && was_weak {
+        if was_weak == is_weak(&entry.key, &entry.flow) {
+            return Written::Done;
+        }
+        let has_moved = self.spill(entry);
+        if was_weak && has_moved {
             self.remove(OverflowMap::Weak, &entry.key);
             return Written::Overflow;
+        }
+        if was_weak {
+            value[STATE].replace(change.new, change.old);
+            return Written::Refused;
         }
         Written::Done
     }

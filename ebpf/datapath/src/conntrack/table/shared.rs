@@ -39,12 +39,12 @@ impl SharedSet {
         self.headers.iter().filter(|header| Header(header.load(Relaxed)).is_open(now)).count()
     }
 
-    /// Frees the entries whose key is `unwanted`, and returns their number.
-    pub fn remove(&self, unwanted: impl Fn(&FlowKey) -> bool) -> usize {
+    /// Frees the entries that are `unwanted`, and returns their number.
+    pub fn remove(&self, unwanted: impl Fn(&FlowEntry) -> bool) -> usize {
         let remove = |way: &Way| {
             loop {
                 let header = self.header(*way);
-                if header.tag() == 0 || !unwanted(&self.copy(Self::after(*way, 0)).key) {
+                if header.tag() == 0 || !unwanted(&self.copy(Self::after(*way, 0))) {
                     return false;
                 }
                 if self.replace(*way, header, Header::FREE) {

@@ -336,6 +336,11 @@ fn queries() -> Vec<Case> {
             macs(unsure),
             THERE,
         ),
+        SEGMENT.leaves(
+            SEGMENT.queried("so does a query that was meant for another node", REMOTE_BACKEND),
+            macs(Message { backend: REMOTE_BACKEND, ..unsure }),
+            THERE,
+        ),
         DATAGRAM.responds(session("a query finds a session", 120), Found, SECOND_BACKEND),
         DATAGRAM.responds(session("but not one that has ended", 128), Absent, LOCAL_BACKEND),
     ]

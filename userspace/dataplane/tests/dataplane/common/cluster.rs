@@ -12,7 +12,7 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use shoal_dataplane::{Options, TcMode, XdpMode};
+use shoal_dataplane::{Dataplane, Options, TcMode, XdpMode};
 use shoal_routing::lower::Filter;
 use shoal_routing::{Detachment, Lower, State, TaskLink, Teller};
 use shoal_tests::lab::netns::Netns;
@@ -38,6 +38,7 @@ pub enum Command {
     Attach(TaskLink, OwnedFd),
     Detach(String),
     Trace(Option<Filter>, Teller),
+    With(Box<dyn FnOnce(&Dataplane) + Send>),
 }
 
 /// A daemon's data plane at work in its namespace.
@@ -91,6 +92,7 @@ impl Daemon {
                         Command::Detach(task_id) => {
                             dataplane.detach(vec![Detachment::whole(&task_id)]).await.unwrap();
                         }
+                        Command::With(work) => work(&dataplane),
                         Command::Trace(filter, teller) => {
                             if filter.is_some() {
                                 dataplane.prepare_trace().await;

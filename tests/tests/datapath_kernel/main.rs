@@ -1,5 +1,7 @@
 //! The datapath's cases through `BPF_PROG_TEST_RUN`: the same verdicts, bytes and counters.
 
+mod ipsec;
+
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::LazyLock;

@@ -1,0 +1,52 @@
+//! Frees the flow table's entries of connections that their tasks no longer have.
+//!
+//! Nothing evicts an open connection. But one that times out inside its task ends without a packet,
+//! so such entries would fill the table. Only the task's own sockets tell them from idle ones.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use shoal_loops::End;
+use shoal_routing::meter::{FlowKey, Meter, TaskKey};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::source::Source;
+use super::tasks::MeasuredTasks;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// A large table is swept for this fraction of the time at most.
+const SHARE: u32 = 20;
+
+/// Sweeps the table until the agent ends.
+pub(crate) async fn sweep_flows(tasks: MeasuredTasks) -> End {
+    let Some(meter) = tasks.meter.clone() else { return std::future::pending().await };
+    loop {
+        let (began, tasks, meter) = (Instant::now(), tasks.clone(), Arc::clone(&meter));
+        let _ = spawn_blocking(move || sweep(&tasks, meter.as_ref())).await;
+        sleep(INTERVAL.max(began.elapsed() * SHARE)).await;
+    }
+}
+
+fn sweep(tasks: &MeasuredTasks, meter: &dyn Meter) {
+    // A table with room asks about no flow, and then no namespace is entered.
+    let sockets = OnceCell::new();
+    let open = || {
+        let sources: Vec<Arc<Source>> =
+            tasks.lock().running.values().filter_map(|task| task.source.clone()).collect();
+        let mut sockets = BTreeMap::new();
+        for (source, socket) in sources.iter().filter_map(|it| Some((it, it.sockets()?))) {
+            let socket = Arc::new(socket);
+            sockets.extend(source.keys.iter().map(|key| (*key, Arc::clone(&socket))));
+        }
+        sockets
+    };
+    meter.sweep_flows(&|flow: &FlowKey| {
+        let own = (flow.task.into(), u16::from_be(flow.task_port));
+        let client = (flow.client.into(), u16::from_be(flow.client_port));
+        let socket = sockets.get_or_init(open).get(&TaskKey::of(flow));
+        socket.is_some_and(|socket| socket.only_listens(own, client).unwrap_or(false))
+    });
+}
