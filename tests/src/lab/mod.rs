@@ -18,6 +18,7 @@
 pub mod asker;
 pub mod background;
 pub mod capture;
+pub mod clock;
 pub mod cloud;
 pub mod daemon;
 mod delay_line;

@@ -1,13 +1,14 @@
 //! The cluster under test: its services, the addresses that serve them, and its operator's CLI.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_tests::lab::background::Background;
 use shoal_tests::lab::floating::FLOATING;
 use shoal_tests::lab::underlay::Underlay;
@@ -15,11 +16,13 @@ use shoal_tests::lab::{CLIENT, Lab, ROUTER, roots, tasks, wait_for};
 use shoal_tests::real_time;
 
 use crate::plan::{Feature, Host, Service, Step, value};
-use crate::server::{EXTERNAL, EXTERNAL_PORTS};
+use crate::server::{BUSY, EXTERNAL, EXTERNAL_PORTS};
 
 /// The clients' addresses, in both families. They exist only on the lab's client host.
 const ALLOWED: [&str; 2] = ["198.18.0.0/16", "fd18::/64"];
 const FORBIDDEN: [&str; 2] = ["198.19.0.0/16", "fd19::/64"];
+/// A port of each host that has a server, and that its firewall keeps closed.
+const CLOSED_PORT: u16 = 9_999;
 /// A command may meet an election, or a manager that has just booted.
 const COMMAND_DEADLINE: Duration = Duration::from_secs(40);
 /// Redis would overwrite the environment by which its task is found with its process title.
@@ -29,6 +32,7 @@ const REDIS: &str = "[ -z \"$CRASH\" ] && exec redis-server --dir /var/opt --app
 pub struct Cluster {
     /// The process of the external backends. It ends before the lab.
     _backends: Mutex<Option<Background>>,
+    _closed: Vec<TcpListener>,
     pub lab: Lab,
     pub features: BTreeSet<Feature>,
     /// What the tasks of `web` must respond with once a step is over.
@@ -65,6 +69,19 @@ impl Cluster {
         if features.contains(&Feature::Xdp) {
             lab.set("SHOAL_XDP", "native");
         }
+        if features.contains(&Feature::SmallTable) {
+            lab.set("SHOAL_FLOWS_MAX", "1024");
+        }
+        // Clients and tasks may hold thousands of sockets.
+        let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        setrlimit(Resource::RLIMIT_NOFILE, most, most)?;
+        let mut closed = Vec::new();
+        for host in Host::ALL.map(Host::name) {
+            closed.push(lab.inside(host, || TcpListener::bind(("::", CLOSED_PORT)))??);
+            if features.contains(&Feature::ScarcePorts) {
+                lab.set_sysctl(host, "net/ipv4/ip_local_port_range", "1024 65535")?;
+            }
+        }
         let serve = || {
             lab.background(CLIENT, Command::new("/proc/self/exe").arg("--serve").env(EXTERNAL, "1"))
         };
@@ -74,6 +91,7 @@ impl Cluster {
             features.contains(&Feature::External).then(|| real_time::run(serve)).transpose()?;
         Ok(Self {
             _backends: backends.into(),
+            _closed: closed,
             lab,
             features: features.clone(),
             version: AtomicU32::new(0),
@@ -145,6 +163,8 @@ impl Cluster {
                 "--network back --replicas 3 -p 8080:80 -p 8080:80/udp",
                 self.flags(Feature::Affinity, "--affinity client-ip"),
                 self.flags(Feature::Readiness, "--ready tcp"),
+                self.flags(Feature::Busy, &format!("-e {BUSY}=1")),
+                self.flags(Feature::SmallTable, "--ulimit nofile=16384"),
                 self.flags(Feature::Locality, "--prefer node"),
                 self.flags(Feature::Autoscaling, "--replicas-min 3 --replicas-max 5"),
                 self.flags(
@@ -163,7 +183,8 @@ impl Cluster {
             Service::Db => format!("--mount source=data,target=/var/opt -p 6379:6379 {allow}"),
             // No connection of a run outlasts that.
             Service::Legacy => format!(
-                "-p 8082:80 --stop-grace-period 2h {} {} {}",
+                "-p 8082:80 --stop-grace-period 2h {} {} {} {}",
+                self.flags(Feature::ScarcePorts, "-p 8082:80/udp"),
                 self.backends().map(|it| format!("--backend {it}")).join(" "),
                 self.flags(Feature::Affinity, "--affinity client-ip"),
                 self.flags(Feature::Filters, &allow),
@@ -187,6 +208,12 @@ impl Cluster {
             ips.map(|ip| Entry { service, address: SocketAddr::new(ip, port), host })
         });
         entries.filter(|it| it.address.is_ipv4() || self.has(Feature::Ipv6)).collect()
+    }
+
+    /// What no task may reach: the hosts' closed ports, and `db`, whose allow list lacks them.
+    pub fn forbidden_to_tasks(&self) -> impl Iterator<Item = SocketAddr> {
+        let both = |db: Entry| [db.address, SocketAddr::new(db.address.ip(), CLOSED_PORT)];
+        self.entries(Service::Db).into_iter().flat_map(both)
     }
 
     pub fn tasks(&self) -> Tasks {

@@ -19,6 +19,11 @@ pub fn plan(seed: u64, length: usize) -> Plan {
         Feature::TunnelOnly => is_tunnel_only,
         Feature::Readiness => has_readiness,
         Feature::External => seed.is_multiple_of(3),
+        Feature::ScarcePorts => seed % 9 == 3,
+        Feature::SmallTable => seed % 13 < 4,
+        Feature::Busy => seed % 17 < 5,
+        Feature::Intruder => seed % 2 == 1,
+        Feature::WrongClock => seed % 19 < 6,
         _ => dice.0.random(),
     });
     let mut plan = Plan { features: features.collect(), steps: Vec::new() };
@@ -42,7 +47,7 @@ impl Dice {
 
     fn step(&mut self, plan: &Plan) -> Step {
         let host = self.pick(&Host::ALL);
-        let (change, fault) = (self.change(plan), self.fault(host));
+        let (change, fault) = (self.change(plan), self.fault(plan, host));
         // Below and above the 3 s after which a host is down.
         let outage = self.pick(&[1, 2, 5, 8]);
         let has_readiness = plan.features.contains(&Feature::Readiness);
@@ -84,9 +89,11 @@ impl Dice {
         self.pick(&[scale, scale, Action::Update, Action::StartFirst, third, third])
     }
 
-    fn fault(&mut self, host: Host) -> Action {
+    fn fault(&mut self, plan: &Plan, host: Host) -> Action {
         let others: Vec<_> = Host::ALL.into_iter().filter(|it| *it != host).collect();
         let daemon = self.pick(&[Action::Restart(host), Action::Kill(host), Action::Freeze(host)]);
+        let daemon =
+            if plan.features.contains(&Feature::WrongClock) { Action::Skew(host) } else { daemon };
         let block = Action::Block(host, self.pick(&others));
         self.pick(&[daemon, block, Action::Cut(host), Action::Reboot(host)])
     }

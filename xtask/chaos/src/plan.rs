@@ -29,6 +29,11 @@ pub enum Feature {
     TunnelOnly,
     Readiness,
     External,
+    SmallTable,
+    ScarcePorts,
+    Busy,
+    Intruder,
+    WrongClock,
     Aws,
     Gcp,
     Azure,
@@ -138,6 +143,7 @@ pub enum Action {
     Restart(Host),
     Kill(Host),
     Freeze(Host),
+    Skew(Host),
     Cut(Host),
     Reboot(Host),
     Block(Host, Host),
@@ -208,7 +214,9 @@ impl Step {
     /// Whether a host's daemon is away while its kernel and tasks go on.
     pub fn stops_daemon(&self, host: Host) -> bool {
         self.has(|it| {
-            [Action::Restart(host), Action::Kill(host), Action::Freeze(host)].contains(&it)
+            [Action::Restart, Action::Kill, Action::Freeze, Action::Skew]
+                .map(|it| it(host))
+                .contains(&it)
         })
     }
 
@@ -257,6 +265,11 @@ impl Plan {
                 ensure!(!conflicts, "{one} cannot be combined with {other}: leave one out");
             }
         }
+        ensure!(
+            !self.features.contains(&Feature::ScarcePorts)
+                || self.features.contains(&Feature::External),
+            "the feature `scarce-ports` needs the feature `external`"
+        );
         for step in &self.steps {
             ensure!(
                 !step.actions.contains(&Action::Canary) || self.features.contains(&Feature::Canary),
@@ -319,6 +332,7 @@ impl Display for Action {
             Self::Restart(host) => write!(f, "restart {host}"),
             Self::Kill(host) => write!(f, "kill {host}"),
             Self::Freeze(host) => write!(f, "freeze {host}"),
+            Self::Skew(host) => write!(f, "skew {host}"),
             Self::Cut(host) => write!(f, "cut {host}"),
             Self::Reboot(host) => write!(f, "reboot {host}"),
             Self::Block(from, to) => write!(f, "block {from} {to}"),
@@ -356,6 +370,7 @@ impl FromStr for Action {
             ["restart", host] => Self::Restart(value(host)?),
             ["kill", host] => Self::Kill(value(host)?),
             ["freeze", host] => Self::Freeze(value(host)?),
+            ["skew", host] => Self::Skew(value(host)?),
             ["cut", host] => Self::Cut(value(host)?),
             ["reboot", host] => Self::Reboot(value(host)?),
             ["block", from, to] if from == to => bail!("`block` needs two different hosts"),

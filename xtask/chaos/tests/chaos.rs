@@ -35,7 +35,7 @@ mod fixed {
         let lists =
             plans.iter().map(|it| it["Replay"].as_str().unwrap().split(' ').nth(4).unwrap());
         let features = std::collections::BTreeSet::from_iter(lists.flat_map(|it| it.split(',')));
-        assert_eq!(features.len(), 14, "{features:?}");
+        assert_eq!(features.len(), 19, "{features:?}");
     }
 
     #[test]

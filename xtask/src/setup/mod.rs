@@ -51,9 +51,10 @@ const UNIT: [Tool; 9] = [
     ("rclone", "rclone"),
     ("fusermount", "fuse3"),
 ];
+const FAKETIME: Tool = ("faketime", "faketime");
 /// What tests of clusters ask and listen with, beside those and a lab's tools.
 const TEST: [Tool; 11] = [
-    ("faketime", "faketime"),
+    FAKETIME,
     ("ssh", "openssh-client"),
     // An SSH server without a system service.
     ("dropbear", "dropbear-bin"),
@@ -155,7 +156,7 @@ pub fn for_unit_tests() -> Result<()> {
 
 /// What chaos runs need.
 pub fn for_chaos() -> Result<()> {
-    packages(&[LAB.as_slice(), &WIREGUARD, &[REDIS]].concat())
+    packages(&[LAB.as_slice(), &WIREGUARD, &[REDIS, FAKETIME]].concat())
 }
 
 /// What tests of nodes and clusters need.

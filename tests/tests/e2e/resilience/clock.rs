@@ -1,42 +1,19 @@
 //! A manager whose clock was wrong.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use anyhow::ensure;
 use shoal_tests::cluster::Cluster;
+use shoal_tests::lab::clock::Clock;
 use shoal_tests::needs_root;
 
 use super::{await_log, await_state, create};
 
-/// The wall clock of one daemon.
-struct Clock(PathBuf);
-
-impl Clock {
-    /// Restarts a host's daemon with a clock that has this offset.
-    fn restart(cluster: &Cluster, host: &str, offset: &str) -> Self {
-        let lab = &cluster.lab;
-        let clock = Self(lab.dir().join(format!("clock-{host}")));
-        clock.set(offset);
-        let faketime = [
-            ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
-            ("FAKETIME_TIMESTAMP_FILE", clock.0.to_str().unwrap()),
-            ("FAKETIME_CACHE_DURATION", "1"),
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
-        ];
-        cluster.must(lab.kill(host).and_then(|()| lab.start_with(host, &faketime)));
-        cluster.wait("the daemon to respond", 30, || lab.shoal(host, &["info"]));
-        // libfaketime removes these only at a regular exit.
-        let pid = lab.daemon_pid(host).unwrap();
-        cluster.must(lab.sh(host, &format!("rm -f /dev/shm/*faketime_*_{pid}")));
-        clock
-    }
-
-    fn set(&self, offset: &str) {
-        let new = self.0.with_extension("new");
-        std::fs::write(&new, offset).unwrap();
-        std::fs::rename(new, &self.0).unwrap();
-    }
+/// Restarts a host's daemon with a clock that has this offset.
+fn restart(cluster: &Cluster, host: &str, offset: &str) -> Clock {
+    let clock = cluster.must(cluster.lab.restart_with_clock(host, offset));
+    cluster.wait("the daemon to respond", 30, || cluster.lab.shoal(host, &["info"]));
+    clock
 }
 
 fn stored_certificate(cluster: &Cluster, host: &str) -> String {
@@ -61,7 +38,7 @@ fn a_manager_that_started_with_a_wrong_clock_keeps_its_certificate_and_returns()
     needs_root!();
     let cluster = Cluster::up("rcs", 3);
     let stored = stored_certificate(&cluster, "n3");
-    Clock::restart(&cluster, "n3", "+120d");
+    restart(&cluster, "n3", "+120d");
     await_log(&cluster, "n3", "uses a temporary one");
     await_working(&cluster, "n1", &["n1", "n2"]);
     cluster.must(cluster.lab.kill("n3"));
@@ -75,14 +52,14 @@ fn a_leader_whose_clock_jumps_cuts_nobody_off_and_returns() {
     needs_root!();
     let cluster = Cluster::up_with("rcl", 3, 1);
     let clocks = BTreeMap::from(["n1", "n2", "n3"].map(|host| {
-        let clock = Clock::restart(&cluster, host, "+0");
+        let clock = restart(&cluster, host, "+0");
         await_working(&cluster, host, &["n1", "n2", "n3", "n4"]);
         (host, clock)
     }));
     for (name, offset) in [("ahead", "+400d"), ("behind", "-400d")] {
         let leader = cluster.must(cluster.leader("n1"));
         let others = Vec::from_iter(clocks.keys().copied().filter(|host| *host != leader));
-        clocks[&*leader].set(offset);
+        clocks[&*leader].set(offset).unwrap();
         cluster.wait("another leader", 30, || {
             ensure!(cluster.leader(others[0])? != leader, "{leader} leads");
             Ok(())
@@ -94,7 +71,7 @@ fn a_leader_whose_clock_jumps_cuts_nobody_off_and_returns() {
              node.hostname==n4 {image} {binary} responder"
         );
         cluster.must(cluster.lab.shoal(others[0], &Vec::from_iter(create.split(' '))));
-        clocks[&*leader].set("+0");
+        clocks[&*leader].set("+0").unwrap();
         await_working(&cluster, &leader, &["n1", "n2", "n3", "n4"]);
     }
 }
@@ -106,7 +83,7 @@ fn nodes_replace_the_certificates_that_they_got_while_all_clocks_were_ahead() {
     let hosts = ["n1", "n2"];
     for host in hosts {
         let stored = stored_certificate(&cluster, host);
-        Clock::restart(&cluster, host, "+80d");
+        restart(&cluster, host, "+80d");
         cluster.wait("a renewal", 40, || {
             ensure!(stored_certificate(&cluster, host) != stored, "{host} has the old one");
             Ok(())
@@ -131,7 +108,7 @@ fn a_cluster_returns_from_the_future_once_its_clock_is_corrected() {
     let lab = &cluster.lab;
     create(&cluster, "web", &["--constraint", "node.hostname==n1"]);
     let tasks = lab.tasks();
-    let clock = Clock::restart(&cluster, "n1", "+1100d");
+    let clock = restart(&cluster, "n1", "+1100d");
     // The worker's certificate has expired by that clock.
     cluster.wait("the worker to be missed", 40, || {
         ensure!(super::state(&cluster, "n1", "n2")? != "Ready");
@@ -143,7 +120,7 @@ fn a_cluster_returns_from_the_future_once_its_clock_is_corrected() {
     let state = || lab.shoal("n1", &["service", "inspect", "job"]);
     assert!(cluster.must(state()).contains(ahead.trim()));
 
-    clock.set("+0");
+    clock.set("+0").unwrap();
     cluster.wait("the cluster's time to be corrected", 90, || {
         let state = state()?;
         ensure!(!state.contains(ahead.trim()), "{state}");

@@ -43,6 +43,12 @@ impl Connections {
         Self { batch: both.cycle().take(per_step).collect(), open: Vec::new() }
     }
 
+    /// None of them is busy.
+    pub fn idle(entries: &[Entry], per_step: usize) -> Self {
+        let batch = entries.iter().map(|entry| (*entry, false)).cycle().take(per_step).collect();
+        Self { batch, open: Vec::new() }
+    }
+
     /// Keeps a connection that another client has opened during a step.
     pub fn adopt(&mut self, entry: Entry, stream: TcpStream) -> Result<()> {
         self.open.push(Connection::new(entry, stream, false)?);

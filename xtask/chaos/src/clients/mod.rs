@@ -2,12 +2,14 @@
 
 mod connections;
 mod database;
+mod pressure;
 mod requests;
 mod sessions;
 pub mod wire;
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::net::UdpSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::{Duration, Instant};
@@ -19,6 +21,9 @@ use crate::plan::{Feature, Host, Service, value};
 
 /// Between two rounds of a client, and two looks at the tasks.
 const PACE: Duration = Duration::from_millis(100);
+
+/// With those of the steps before, more than the sets of three small flow tables hold.
+const IDLE_PER_STEP: usize = 800;
 
 /// Something that went wrong for a client.
 #[derive(Clone, Debug)]
@@ -43,8 +48,10 @@ pub enum Kind {
     Moved(Flow),
     /// A UDP session got no response although the step was over.
     Silent,
-    /// The forbidden client reached a task.
+    /// The forbidden client reached a task, or a task a forbidden port.
     Admitted,
+    /// A client got the response to another client's datagram.
+    Misdirected,
     /// The database lacks acknowledged rows.
     Lost,
 }
@@ -102,6 +109,19 @@ impl Log {
         });
     }
 
+    /// The next response that has reached a socket, without its token.
+    fn datagram(&mut self, entry: Entry, socket: &UdpSocket) -> Option<String> {
+        let mut buffer = [0; 192];
+        let length = socket.recv(&mut buffer).ok()?;
+        let text = String::from_utf8_lossy(&buffer[..length]);
+        let ((response, token), own) =
+            (text.split_once('\n').unwrap_or_default(), wire::token(socket));
+        if token != own {
+            self.add(entry, Kind::Misdirected, format!("{own} got the response {text:?}"));
+        }
+        Some(response.to_owned())
+    }
+
     /// Runs a request on a new connection.
     fn request<T>(&mut self, entry: Entry, request: impl FnOnce() -> Result<T>) -> Option<T> {
         let began = Instant::now();
@@ -137,6 +157,19 @@ impl Clients {
         ];
         if cluster.has(Feature::Affinity) {
             all.push(Box::new(sessions::Sticky::new(&web)));
+        }
+        if cluster.has(Feature::SmallTable) {
+            all.push(Box::new(connections::Connections::idle(&web, IDLE_PER_STEP)));
+        }
+        if cluster.has(Feature::ScarcePorts) {
+            all.push(Box::new(pressure::Queries::new(legacy[0])));
+        }
+        for entry in web.iter().take(3).filter(|_| cluster.has(Feature::Busy)) {
+            all.push(Box::new(pressure::Load(*entry)));
+        }
+        for &entry in edge.iter().step_by(2).filter(|_| cluster.has(Feature::Intruder)) {
+            let targets = cluster.forbidden_to_tasks().collect();
+            all.push(Box::new(pressure::Intruder { entry, targets }));
         }
         // One each, so that a dead address delays no other.
         for entry in web.into_iter().chain(edge).chain(legacy) {
@@ -203,4 +236,22 @@ fn census(cluster: &Cluster, is_over: &AtomicBool) -> Census {
 
 fn join<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     thread.join().expect("a panic ends the process")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_with_another_clients_token_is_an_incident() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        let (entry, mut log) =
+            (Entry { service: Service::Web, address, host: None }, Log::default());
+        for (token, incidents) in [(wire::token(&socket), 0), ("198.18.0.1:53".to_owned(), 1)] {
+            socket.send_to(format!("task 1\n{token}").as_bytes(), address).unwrap();
+            assert_eq!(log.datagram(entry, &socket).unwrap(), "task 1");
+            assert_eq!(log.incidents.len(), incidents);
+        }
+    }
 }

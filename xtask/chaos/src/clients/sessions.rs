@@ -50,10 +50,8 @@ impl Datagrams {
 
 impl Client for Datagrams {
     fn round(&mut self, log: &mut Log) {
-        let mut buffer = [0; 128];
         for it in &mut self.0 {
-            while let Ok(length) = it.socket.recv(&mut buffer) {
-                let response = String::from_utf8_lossy(&buffer[..length]);
+            while let Some(response) = log.datagram(it.entry, &it.socket) {
                 if let Some(identity) = log.request(it.entry, || wire::identity(&response)) {
                     if let Some(left) = it.session.reached(&identity.task) {
                         let detail = format!("a UDP session moved to task {}", identity.task);
@@ -62,8 +60,7 @@ impl Client for Datagrams {
                     it.heard = Instant::now();
                 }
             }
-            // It reports an earlier ICMP error; `verify` finds a lasting one.
-            let _ = it.socket.send(b"\n");
+            wire::send_datagram(&it.socket);
         }
     }
 

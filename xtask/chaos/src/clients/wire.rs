@@ -68,6 +68,16 @@ impl Source {
     }
 }
 
+/// What a socket's datagrams hold, and the responses to them repeat.
+pub fn token(socket: &UdpSocket) -> String {
+    socket.local_addr().expect("it is bound").to_string()
+}
+
+/// A failure only reports an earlier ICMP error.
+pub fn send_datagram(socket: &UdpSocket) {
+    let _ = socket.send(token(socket).as_bytes());
+}
+
 /// Sends a line, and reads one.
 pub fn exchange(mut stream: &TcpStream, request: &str) -> Result<String> {
     stream.write_all(format!("{request}\r\n").as_bytes()).context("cannot send")?;

@@ -45,7 +45,7 @@ pub fn settle(cluster: &Cluster, steps: &[Step]) -> Result<()> {
             );
             let is_direct = |host: Host| all.iter().all(|it| it.task == host.name());
             ensure!(
-                entry.host.is_none_or(is_direct),
+                entry.host.is_none_or(is_direct) || cluster.has(Feature::ScarcePorts),
                 "{} forwards through another node",
                 entry.address
             );

@@ -58,7 +58,7 @@ impl Record<'_> {
                     || self.is_cut_off(*entry, flow),
             ),
             Kind::Silent => (Oracle::Sessions, false),
-            Kind::Admitted => (Oracle::Access, false),
+            Kind::Admitted | Kind::Misdirected => (Oracle::Access, false),
             Kind::Lost => (Oracle::Rows, false),
         };
         (!is_explained).then_some(oracle)
