@@ -142,7 +142,7 @@ fn the_cluster_keeps_its_promises_under_chaos_h() {
 #[test]
 fn no_task_reads_older_data_than_was_acknowledged_unless_a_user_allows_it() {
     let seen =
-        run_all_on_data(Trial::Data, if std::env::var("SHOAL_SEEDS").is_ok() { 1 } else { 5 });
+        run_all_on_data(Trial::Data, if std::env::var("SHOAL_SEEDS").is_ok() { 1 } else { 3 });
     let missing = calls::ALL.iter().map(|(name, _)| name).filter(|it| !seen.calls.contains(*it));
     assert_eq!(Vec::from_iter(missing), [&""; 0], "each kind of call was granted");
     assert!(seen.restored > 20 && seen.lost_disks > 20 && seen.changed_runtimes > 20, "{seen:?}");

@@ -41,6 +41,9 @@ pub fn mount(wish: &mut Write, dice: &mut Dice) {
         _ => return,
     };
     spec.replicas = spec.replicas.min(most);
+    // Growth needs the permission, and other specs stay under the rule of one writer.
+    let grows = spec.name == "d" && spec.replicas > 1;
+    spec.task.get_or_insert_default().volume_overlap = grows;
     spec.set_reschedule_after_ns(dice.of(&[None, None, None, Some(1_000_000_000)]));
     let mount = |(at, source): (usize, &&str)| Mount {
         r#type: MountType::Volume.into(),

@@ -174,9 +174,12 @@ fn is_judged(store: &Store, task: &Task, settled: &mut BTreeSet<String>) -> bool
 }
 
 fn check_alone(run: &Run, writers: &[&Run]) {
+    let allows_overlap = |run: &Run| run.task.spec.iter().any(|it| it.volume_overlap);
     let shares = |other: &&&Run| {
         (other.task.name(), other.runtime) == (run.task.name(), run.runtime)
             && other.task.id != run.task.id
+            && !allows_overlap(run)
+            && !allows_overlap(other)
             && !run.task.expected_copies.is_empty()
             && !oracle::volumes(&other.task).is_empty()
     };
