@@ -46,7 +46,8 @@ pub enum InvalidEndpoint {
     /// The address has bits set after its prefix. That may be a typing error, and would let in all
     /// who have the prefix.
     #[error(
-        "EndpointSpec: network \"{network}\" to allow clients from has host bits set: use {meant}"
+        "EndpointSpec: network \"{network}\" to allow clients from has host bits set: use {meant}, \
+         or the address alone"
     )]
     HostBits {
         network: String,
@@ -246,7 +247,7 @@ mod tests {
             check(&["10.0.0.0/8", none], &text);
         }
         let text = "EndpointSpec: network \"10.1.0.0/8\" to allow clients from has host bits \
-             set: use 10.0.0.0/8";
+             set: use 10.0.0.0/8, or the address alone";
         check(&["10.1.0.0/8"], text);
         check(&["10.0.0.0/8"; ALLOW_FROM_MAX], "");
         let text = "EndpointSpec: clients are allowed from 257 networks, which exceeds the limit \

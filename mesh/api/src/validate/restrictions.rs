@@ -10,6 +10,9 @@ use crate::api_access::ApiAccess;
 use crate::encryption::OPTION;
 use crate::{NetworkSpec, ServiceSpec, escape, labels, suggest};
 
+/// No longer label is compared with the options.
+const KEY_BYTES_MAX: usize = 40;
+
 /// Why a write would protect less than it says.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say what the fields are")]
@@ -55,6 +58,15 @@ pub enum IneffectiveRestriction {
     /// The network's packets would travel in the clear.
     #[error("the network option {name:?} does not encrypt the network: the option is {OPTION:?}")]
     Encryption { name: String },
+    /// The network's tasks would reach external networks.
+    #[error("the network option {name:?} does not make the network internal: use --internal")]
+    Internal { name: String },
+    /// No label sets an option of a network.
+    #[error(
+        "the label {} has no effect on a network: remove it, and use --opt {OPTION} or --internal",
+        escape::terminal(key)
+    )]
+    NetworkLabel { key: String },
 }
 
 /// Checks a new or changed service. Its labels must have been [applied](labels::apply).
@@ -81,10 +93,18 @@ pub fn service_restrictions(
 /// Checks a new network.
 ///
 /// # Errors
-/// An option seems to ask for encryption, and does not.
+/// An option or a label seems to restrict it, and does not.
 pub fn network_restrictions(spec: &NetworkSpec) -> Result<(), IneffectiveRestriction> {
-    match spec.options.keys().find(|name| is_mistaken_for_encryption(spec, name)) {
-        Some(name) => Err(IneffectiveRestriction::Encryption { name: name.clone() }),
+    for name in spec.options.keys() {
+        if is_mistaken_for_encryption(spec, name) {
+            return Err(IneffectiveRestriction::Encryption { name: name.clone() });
+        }
+        if !spec.internal && suggest::nearest(name, ["internal"]).is_some() {
+            return Err(IneffectiveRestriction::Internal { name: name.clone() });
+        }
+    }
+    match spec.labels.keys().find(|key| labels::is_reserved(key)) {
+        Some(key) => Err(IneffectiveRestriction::NetworkLabel { key: key.clone() }),
         None => Ok(()),
     }
 }
@@ -94,20 +114,26 @@ pub(super) fn is_mistaken_for_encryption(spec: &NetworkSpec, option: &str) -> bo
     let lowercase = option.to_lowercase();
     option != OPTION
         && !spec.is_encrypted()
-        && (lowercase.contains("crypt") || lowercase == "secure")
+        && (lowercase.contains("crypt") || suggest::nearest(option, [OPTION, "secure"]).is_some())
+}
+
+/// Whether a label has Shoal's prefix, or is an option with a misspelled prefix.
+fn seems_an_option(key: &str) -> bool {
+    let is_near = |option: String| strsim::osa_distance(key, &option) == 1;
+    labels::is_reserved(key) || key.len() <= KEY_BYTES_MAX && labels::known().any(is_near)
 }
 
 /// A label with another value counts as a new one: its author expects it to do something.
 fn option_labels(stored: &ServiceSpec, spec: &ServiceSpec) -> Result<(), IneffectiveRestriction> {
     for (key, value) in &spec.labels {
-        let is_unknown = labels::is_reserved(key) && !labels::is_option(key);
+        let is_unknown = seems_an_option(key) && !labels::is_option(key);
         if is_unknown && stored.labels.get(key) != Some(value) {
             return Err(IneffectiveRestriction::UnknownLabel { key: key.clone() });
         }
     }
     let [old, new] = [stored, spec].map(|it| Some(&it.task.as_ref()?.container.as_ref()?.labels));
     for (key, value) in new.into_iter().flatten() {
-        let is_misplaced = labels::is_reserved(key) && key != labels::API;
+        let is_misplaced = seems_an_option(key) && key != labels::API;
         if is_misplaced && old.and_then(|it| it.get(key)) != Some(value) {
             return Err(IneffectiveRestriction::ContainerLabel { key: key.clone() });
         }

@@ -105,8 +105,32 @@ fn a_network_whose_option_only_seems_to_encrypt_is_refused() {
         let options = options.iter().map(|&(name, value)| (name.into(), value.into())).collect();
         network_restrictions(&NetworkSpec { options, ..NetworkSpec::default() }).is_err()
     };
-    for name in ["encrypt", "Encrypted", "encryption", "secure"] {
+    for name in ["encrypt", "Encrypted", "encryption", "encripted", "secure"] {
         assert!(is_refused(&[(name, "")]) && !is_refused(&[(name, ""), (OPTION, "")]), "{name}");
     }
     assert!(!is_refused(&[("mtu", "1400")]) && !is_refused(&[(OPTION, "false")]));
+}
+
+#[test]
+fn a_network_is_refused_if_an_option_or_a_label_only_seems_to_restrict_it() {
+    let mut spec = NetworkSpec::default();
+    spec.options.insert("internal".into(), "true".into());
+    assert!(network_restrictions(&spec).unwrap_err().to_string().contains("use --internal"));
+    spec.internal = true;
+    assert_eq!(network_restrictions(&spec), Ok(()));
+    spec.labels.insert("shoal.encrypted".into(), "true".into());
+    assert!(network_restrictions(&spec).unwrap_err().to_string().contains("has no effect"));
+}
+
+#[test]
+fn an_option_with_a_misspelled_prefix_is_refused() {
+    let refusal_of = |key: &str| {
+        let mut spec = ServiceSpec::default();
+        spec.labels.insert(key.into(), "10.0.0.0/8".into());
+        refusal(None, &spec)
+    };
+    for key in ["shoal-allow-from", "shoal_allow-from", "shaol.allow-from", "shol.allow-from"] {
+        assert!(refusal_of(key).contains("did you mean shoal.allow-from?"), "{key}");
+    }
+    assert_eq!(["shoal-team", "allow-from", "com.example.api"].map(refusal_of), [""; 3]);
 }
