@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use ipnetwork::IpNetwork;
+use shoal_api::external::{Server, target_ports};
 use shoal_api::{
-    Network, NetworkAttachmentConfig, PortConfig, Protocol, Service, address, labels, single_ports,
-    suggest,
+    ExternalBackend, Network, NetworkAttachmentConfig, PortConfig, Protocol, Service, address,
+    labels, single_ports, suggest,
 };
 
 use super::finding::{Area, Finding};
@@ -94,12 +95,29 @@ pub(super) fn internal<'s>(
             .error("", message)
             .fix("Attach both to one with `shoal service update --network-add NETWORK SERVICE`.")
     })?;
+    if is_closed_at_backends(service, to.port) {
+        let message = format!("its external backends are not reached on port {}", to.port);
+        return Err(Area::Filter
+            .error(server, message)
+            .fix("Use a target port of the service, or write its backends as IP:PORT."));
+    }
     let steps = vec![
         Area::Name.ok(name, format!("it resolves to service {server}")),
         Area::Network.ok(network.name(), format!("{client} and {server} are attached to it")),
         Area::Filter.ok("", "none applies on an overlay network"),
     ];
     Ok(Route { service, port: to.port.into(), is_host_mode: false, steps })
+}
+
+/// Whether a service has only external backends, and a task that chooses this port reaches none.
+fn is_closed_at_backends(service: &Service, port: u16) -> bool {
+    let has_own_port =
+        |it: &ExternalBackend| it.address.parse::<Server>().is_ok_and(|it| it.port.is_some());
+    let only_backends = service.spec.iter().filter(|it| it.image().is_empty());
+    let backends = Vec::from_iter(only_backends.flat_map(shoal_api::ServiceSpec::backends));
+    !backends.is_empty()
+        && !backends.into_iter().any(has_own_port)
+        && !target_ports(&service.ports).contains(&port.into())
 }
 
 /// To a published port, whoever the client is.
