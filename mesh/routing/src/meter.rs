@@ -77,8 +77,9 @@ pub trait Meter: Debug + Send + Sync {
     fn occupancy(&self) -> Option<Occupancy>;
 
     /// If the flow table is nearly full, removes the open connections that were abandoned both at
-    /// this call and at the one before. It may block for seconds.
-    fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool);
+    /// this call and at the one before. It may block for seconds. Returns the percentage of the
+    /// table's last reserve that is in use afterwards: at 100, it refuses connections.
+    fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool) -> Option<u64>;
 
     /// Logs connection events for the next few seconds, and no others.
     ///

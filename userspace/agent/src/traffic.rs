@@ -67,6 +67,7 @@ impl Monitors {
         routes: watch::Receiver<Arc<Routes>>,
     ) {
         self.needs_netns = false;
+        self.follow_flow_table(measured);
         if let Some((address, peers)) = address(task).zip(peers) {
             let known = self.findings.borrow().clone();
             match Listeners::open(&netns, address, &task.ports, &known) {
@@ -112,12 +113,26 @@ impl Monitors {
             let monitor = OutlierMonitor { task_id, listeners: None, peers, measured, routes };
             self.running.push(Box::pin(monitor.run(self.findings.clone())));
         }
+        self.follow_flow_table(measured);
         let ports = ports::watch_ports(task.id.clone(), measured.clone(), self.findings.clone());
         self.running.push(Box::pin(ports));
         self.running.push(match ReadyCheck::of(task, server.ip, None) {
             Some(check) => Box::pin(check.run(self.findings.clone())),
             None => Box::pin(ready_check::check_route(server.ip, self.findings.clone())),
         });
+    }
+
+    fn follow_flow_table(&mut self, measured: &MeasuredTasks) {
+        let (mut table, findings) = (measured.is_table_full.subscribe(), self.findings.clone());
+        table.mark_changed();
+        self.running.push(Box::pin(async move {
+            while table.changed().await.is_ok() {
+                let is_full = *table.borrow_and_update();
+                findings.send_if_modified(|it| {
+                    std::mem::replace(&mut it.is_table_full, is_full) != is_full
+                });
+            }
+        }));
     }
 
     /// Waits for news. May be dropped and called again.

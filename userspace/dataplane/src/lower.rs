@@ -207,7 +207,9 @@ impl Lower for Dataplane {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.host_checks.warnings().into_iter().chain(self.meter.flow_sweep.warning()).collect()
+        let guarded = self.tables.packets(Reason::IpsecCleartext).unwrap_or_default();
+        let of_ipsec = self.uplinks.ipsec.warnings(guarded).into_iter();
+        of_ipsec.chain(self.host_checks.warnings()).chain(self.meter.flow_sweep.warning()).collect()
     }
 
     fn floating(&self) -> Vec<FloatingReport> {

@@ -1,5 +1,6 @@
 //! Nodes at their limits: the flow table, and the SNAT ports towards an external backend.
 
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
@@ -74,13 +75,13 @@ fn new_connections_spill_to_another_nodes_ports_and_open_ones_stay() {
 }
 
 #[test]
-fn a_full_flow_table_shows_in_doctor_and_loses_only_connections_that_no_task_has() {
+fn a_full_flow_table_is_reported_and_avoided_and_loses_only_connections_that_no_task_has() {
     needs_root!();
     allow_many_files();
-    let mut cluster = Cluster::hosts("lf", 1);
+    let mut cluster = Cluster::hosts("lf", 2);
     cluster.lab.set("SHOAL_FLOWS_MAX", "1024");
-    cluster.must(cluster.lab.form());
-    cluster.create("web", 1, "8080:80", &[]);
+    cluster.must(cluster.lab.form_with(1, 1));
+    cluster.create("web", 2, "8080:80", &[]);
     let lab = &cluster.lab;
     let open = |ip| -> Result<TcpStream> {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::new(ip, 8080), TIMEOUT)?;
@@ -88,7 +89,7 @@ fn a_full_flow_table_shows_in_doctor_and_loses_only_connections_that_no_task_has
         Ok(stream)
     };
     let held =
-        lab.inside(CLIENT, || lab.addrs("n1").into_iter().cycle().take(1_600).map(open).collect());
+        lab.inside(CLIENT, || lab.addrs("n1").into_iter().cycle().take(3_200).map(open).collect());
     let _held: Vec<TcpStream> = cluster.must(held.flatten());
     let pin = lab.host_dir("n1").join("bpf/maps").join(maps::FLOWS);
     let map = Map::from_map_data(MapData::from_pin(pin).unwrap()).unwrap();
@@ -109,6 +110,15 @@ fn a_full_flow_table_shows_in_doctor_and_loses_only_connections_that_no_task_has
         ensure!(told.contains("flow table is full") && told.contains("flows_max"), "{told}");
         Ok(())
     });
+    let await_tasks = |count| {
+        cluster.wait(&format!("{count} tasks to take all new connections"), 30, || {
+            let asked = ["n1", "n2"].into_iter().flat_map(|host| cluster.ask(host, 8080, 20));
+            let tasks = asked.map(|it| Ok(it?.task)).collect::<Result<BTreeSet<_>>>()?;
+            ensure!(tasks.len() == count, "{tasks:?} do");
+            Ok(())
+        });
+    };
+    await_tasks(1);
     unknown.iter().for_each(|(key, _)| overflow.remove(key).unwrap());
     assert!(fill(&mut overflow, 80).len() > 15_000);
     cluster.wait("the abandoned connections to go", 30, || {
@@ -117,4 +127,5 @@ fn a_full_flow_table_shows_in_doctor_and_loses_only_connections_that_no_task_has
         Ok(())
     });
     assert!(real.iter().all(|(key, _)| overflow.get(key, 0).is_ok()));
+    await_tasks(2);
 }

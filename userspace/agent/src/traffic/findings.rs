@@ -27,6 +27,9 @@ pub(crate) struct Findings {
     pub(crate) outlier: Option<(Condition, String)>,
     /// A forwarder's shortage of SNAT ports.
     pub(crate) ports: Option<Condition>,
+    /// Its node's flow table is full. Rings treat that as an ejection, which moves no session and
+    /// leaves at least half of a service's tasks in use.
+    pub(crate) is_table_full: bool,
 }
 
 impl Findings {
@@ -59,7 +62,8 @@ impl Findings {
     pub(crate) fn condition(&self) -> Option<Condition> {
         let not_ready = self.not_ready.as_ref().map(|_| Condition::NotReady);
         let outlier = self.outlier.as_ref().map(|(condition, _)| *condition);
-        self.closed.map(|_| Condition::Closed).max(not_ready).max(outlier).max(self.ports)
+        let crowded = self.is_table_full.then_some(Condition::Ejected).max(self.ports);
+        self.closed.map(|_| Condition::Closed).max(not_ready).max(outlier).max(crowded)
     }
 
     /// The condition and the error of the task's status.

@@ -20,6 +20,9 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// A large table is swept for this fraction of the time at most.
 const SHARE: u32 = 20;
 
+/// The percentages from which new connections avoid this node, and below which they return.
+const FULL: [u64; 2] = [95, 85];
+
 /// Sweeps the table until the agent ends.
 pub(crate) async fn sweep_flows(tasks: MeasuredTasks) -> End {
     let Some(meter) = tasks.meter.clone() else { return std::future::pending().await };
@@ -43,10 +46,15 @@ fn sweep(tasks: &MeasuredTasks, meter: &dyn Meter) {
         }
         sockets
     };
-    meter.sweep_flows(&|flow: &FlowKey| {
+    let used = meter.sweep_flows(&|flow: &FlowKey| {
         let own = (flow.task.into(), u16::from_be(flow.task_port));
         let client = (flow.client.into(), u16::from_be(flow.client_port));
         let socket = sockets.get_or_init(open).get(&TaskKey::of(flow));
         socket.is_some_and(|socket| socket.only_listens(own, client).unwrap_or(false))
+    });
+    tasks.is_table_full.send_if_modified(|is_full| {
+        let was_full = *is_full;
+        *is_full = used >= Some(FULL[usize::from(was_full)]);
+        *is_full != was_full
     });
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use shoal_api::Task;
 use shoal_routing::meter::{Meter, PortUse};
+use tokio::sync::watch;
 
 use super::drift::Drift;
 use super::flow_log::Readers;
@@ -18,6 +19,8 @@ use super::totals::{Total, Totals};
 pub(crate) struct MeasuredTasks {
     state: Arc<Mutex<State>>,
     pub(super) meter: Option<Arc<dyn Meter>>,
+    /// Whether the flow table has almost no room for new connections to them.
+    pub(crate) is_table_full: watch::Sender<bool>,
     /// Those of the flow log; `None` while no thread polls it.
     pub(super) readers: Arc<Mutex<Option<Readers>>>,
 }

@@ -33,8 +33,8 @@ impl FlowSweep {
     }
 
     /// A connection must look abandoned in two runs, because its socket is created only after the
-    /// table has seen the end of its handshake.
-    pub(crate) fn run(&self, is_abandoned: impl Fn(&FlowKey) -> bool) -> Result<(), Error> {
+    /// table has seen the end of its handshake. Returns the percentage that is in use afterwards.
+    pub(crate) fn run(&self, is_abandoned: impl Fn(&FlowKey) -> bool) -> Result<u64, Error> {
         let (table, suspects) = &mut *self.table.lock();
         let percent = |Fill { used, capacity }| used * 100 / capacity;
         let before = std::mem::take(suspects);
@@ -55,7 +55,7 @@ impl FlowSweep {
             }
         }
         *self.percent.lock() = used;
-        Ok(())
+        Ok(used)
     }
 
     pub(crate) fn trouble(&self) -> Option<String> {

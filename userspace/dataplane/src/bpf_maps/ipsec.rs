@@ -1,6 +1,7 @@
 //! The map of the host's IPsec policies.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Instant;
 
 use aya::Ebpf;
 use aya::maps::MapData;
@@ -10,7 +11,9 @@ use shoal_datapath::abi::{Address, IpsecRules, maps::IPSEC_POLICIES};
 use shoal_routing::ipsec::Table;
 
 use crate::bpf_maps::maps::{failed, gone, take};
+use crate::bpf_maps::own_ports::Shortage;
 use crate::error::Error;
+use crate::host::ipsec::dropped_without_keys;
 use crate::options::Options;
 
 /// `IPSEC_POLICIES`, with a copy of what it holds.
@@ -21,6 +24,8 @@ pub(crate) struct IpsecPolicies {
     inbound: Mutex<Table>,
     /// This node's end of the tunnel.
     own: SocketAddr,
+    /// Watches what the guard has dropped, and what the kernel has.
+    losses: Mutex<[Shortage; 2]>,
 }
 
 impl IpsecPolicies {
@@ -31,6 +36,7 @@ impl IpsecPolicies {
             table: Mutex::default(),
             inbound: Mutex::default(),
             own,
+            losses: Mutex::default(),
         })
     }
 
@@ -49,6 +55,23 @@ impl IpsecPolicies {
         *self.table.lock() = table;
         *self.inbound.lock() = inbound;
         Ok(())
+    }
+
+    /// What the policies have cost within the last ten minutes.
+    ///
+    /// * `guarded` - the packets that the guard has dropped.
+    pub(crate) fn warnings(&self, guarded: u64) -> Vec<String> {
+        const TEXTS: [&str; 2] = [
+            "it has dropped packets that an IPsec policy of its host covers: `shoal trace --drops` \
+             there shows them (ipsec_cleartext); exempt them, or use a VPN with its own interface",
+            "its host has dropped packets because an IPsec policy had no security association, \
+             which cuts off the nodes that it covers: check `ip xfrm state` and the IKE daemon",
+        ];
+        let (has_policies, now) = (self.need_guard(), Instant::now());
+        let counts = [guarded, dropped_without_keys().unwrap_or(0)];
+        let mut losses = self.losses.lock();
+        let is_due = |at: &usize| losses[*at].is_recent(counts[*at], now) && has_policies;
+        (0..TEXTS.len()).filter(is_due).map(|at| TEXTS[at].to_owned()).collect()
     }
 
     pub(crate) fn need_guard(&self) -> bool {

@@ -221,7 +221,7 @@ impl Meter for MapMeter {
         self.walk().inspect_err(|error| debug!(%error, "cannot iterate over the BPF maps")).ok()
     }
 
-    fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool) {
+    fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool) -> Option<u64> {
         let swept = bound_flows(&self.dir).and_then(|bound| {
             let forwarders = self.forwarders.all();
             self.flow_sweep.run(|flow| match &bound {
@@ -231,9 +231,7 @@ impl Meter for MapMeter {
                 _ => is_abandoned(flow),
             })
         });
-        if let Err(error) = swept {
-            warn!(%error, "cannot remove abandoned connections from the flow table");
-        }
+        swept.inspect_err(|error| warn!(%error, "cannot sweep the flow table")).ok()
     }
 
     fn log_flows(&self, tasks: &BTreeMap<TaskKey, u32>) -> Result<(), String> {

@@ -23,7 +23,7 @@ const RESERVED_UDP: [u16; 2] = [4_791, 65_330];
 /// For how long a shortage is reported after its last refusal.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
 
-/// Watches the count of packets that found no port.
+/// Watches a count of packets that were lost, such as those that found no port.
 #[derive(Debug, Default)]
 pub(crate) struct Shortage {
     /// At the last look. What a former daemon counted is not news.
@@ -32,12 +32,17 @@ pub(crate) struct Shortage {
 }
 
 impl Shortage {
-    /// What users should know of it, if there is anything.
-    pub(crate) fn trouble(&mut self, count: u64, now: Instant) -> Option<String> {
+    /// Whether the count has risen within the last ten minutes.
+    pub(crate) fn is_recent(&mut self, count: u64, now: Instant) -> bool {
         if self.count.replace(count).is_some_and(|before| count > before) {
             self.last = Some(now);
         }
-        self.last.filter(|last| now - *last < REPORTED_FOR).map(|_| {
+        self.last.is_some_and(|last| now - last < REPORTED_FOR)
+    }
+
+    /// What users should know of a shortage of ports, if there is one.
+    pub(crate) fn trouble(&mut self, count: u64, now: Instant) -> Option<String> {
+        self.is_recent(count, now).then(|| {
             "its tasks ran out of SNAT ports for a destination within the last ten minutes, and \
              were refused: `shoal trace --drops` there shows which (task_no_port, \
              external_no_port)"

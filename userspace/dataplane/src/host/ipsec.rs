@@ -62,6 +62,12 @@ fn policy(ModifyMessage { user_policy_info: info, nlas }: &ModifyMessage) -> Opt
     })
 }
 
+/// The packets that the kernel has dropped because a policy had no security association.
+pub(crate) fn dropped_without_keys() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/thread-self/net/xfrm_stat").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("XfrmOutNoStates")?.trim().parse().ok())
+}
+
 /// The kernel's reports about policies.
 pub(crate) struct Changes(Option<TokioSocket>);
 

@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 use std::net::TcpStream;
-use std::sync::mpsc;
 use std::time::Duration;
 
 use aya::maps::{HashMap, MapData};
@@ -13,7 +12,7 @@ use shoal_dataplane::Dataplane;
 use shoal_routing::Lower as _;
 use shoal_tests::needs_root;
 
-use crate::common::cluster::{Cluster, Command, ask, connect, counted, line, node};
+use crate::common::cluster::{Cluster, ask, connect, counted, line, node};
 use crate::common::{PORT, array, names, pinned, task};
 
 /// More than the 1,290 entries of the sets.
@@ -54,10 +53,7 @@ impl Full {
     }
 
     fn with<T: Send + 'static>(&self, work: impl FnOnce(&Dataplane) -> T + Send + 'static) -> T {
-        let (tell, told) = mpsc::channel();
-        self.cluster.daemons[0]
-            .ask(Command::With(Box::new(move |it| tell.send(work(it)).unwrap())));
-        told.recv().unwrap()
+        self.cluster.daemons[0].with(work)
     }
 
     /// Sweeps once, and gives the troubles after that.

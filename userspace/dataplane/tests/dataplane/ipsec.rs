@@ -5,7 +5,8 @@ use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use aya::programs::{SchedClassifier, TcAttachType};
-use shoal_dataplane::{TcMode, XdpMode};
+use shoal_dataplane::{Dataplane, TcMode, XdpMode};
+use shoal_routing::Lower as _;
 use shoal_tests::needs_root;
 
 use crate::common::cluster::{CLIENT, CLIENT6, Cluster, ask, counted, node, udp_to};
@@ -53,12 +54,13 @@ fn the_tunnel_to_a_covered_peer_goes_through_the_kernels_ipsec() {
             arrivals(&socket, || drop(socket.send(b"?"))) > 0
         };
         assert!(is_answered(&cluster));
+        let warnings = |cluster: &Cluster| cluster.daemons[0].with(Dataplane::warnings).concat();
+        assert!(!warnings(&cluster).contains("IPsec"));
         require_esp(&cluster, "src 10.88.0.1 dst 10.88.0.2 proto udp");
         await_guard(&cluster, true);
         until("the kernel to ask for keys", || {
             assert!(!is_answered(&cluster), "a request left in the clear");
-            let held_back = "awk '/XfrmOutNoStates/ { print $2 }' /proc/net/xfrm_stat";
-            cluster.hosts[0].ns.sh(held_back).trim() != "0"
+            warnings(&cluster).contains("had no security association")
         });
         cluster.kill();
         assert!(!is_answered(&cluster), "a request left in the clear without a daemon");
@@ -80,6 +82,8 @@ fn covered_egress_is_dropped_and_all_other_egress_leaves() {
     // It reads the policies before it attaches anything.
     cluster.kill();
     cluster.start(&[task(7, 1)]);
+    let warnings = || cluster.daemons[0].with(Dataplane::warnings).concat();
+    assert!(!warnings().contains("IPsec"));
     for (port, expected) in [(TASK_PORT, 0), (TASK_PORT + 1, 20)] {
         for server in [SocketAddr::from((CLIENT, port)), (CLIENT6, port).into()] {
             let receiver = cluster.client.run(|| UdpSocket::bind(server).unwrap());
@@ -88,5 +92,6 @@ fn covered_egress_is_dropped_and_all_other_egress_leaves() {
         }
     }
     cluster.client.run(|| ask(node(1)).unwrap());
+    assert!(warnings().contains("an IPsec policy of its host covers"));
     assert_eq!(counted(&cluster.kill()[0], "ipsec_cleartext"), 40);
 }

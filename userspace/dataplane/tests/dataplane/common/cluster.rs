@@ -118,6 +118,16 @@ impl Daemon {
         is_done.recv().expect("the data plane does it");
     }
 
+    /// Calls the data plane on its thread.
+    pub fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Dataplane) -> T + Send + 'static,
+    ) -> T {
+        let (tell, told) = mpsc::channel();
+        self.ask(Command::With(Box::new(move |it| tell.send(work(it)).unwrap())));
+        told.recv().unwrap()
+    }
+
     /// Ends the process's part, as `kill -9` would: nothing is unloaded.
     pub fn kill(mut self) -> Counters {
         drop(self.commands.take());
