@@ -120,6 +120,14 @@ fn open(session_id: String, node: &str, instance: &str, memory_bytes: u64) -> In
 }
 
 impl Agent {
+    /// The copies that its running tasks use.
+    pub fn mounted(&self) -> Vec<(String, Runtime)> {
+        let copies = |run: &Run| {
+            Vec::from_iter(oracle::volumes(&run.task).into_iter().map(|name| (name, run.runtime)))
+        };
+        self.runs.values().filter(|run| run.writes()).flat_map(copies).collect()
+    }
+
     pub fn new(node: String, certificate: Certificate) -> Self {
         Self {
             node,

@@ -47,8 +47,15 @@ impl Disk {
 
     /// The copy that commands and orders about a name mean, or where an import creates it.
     pub fn place(&self, name: &str) -> (String, Runtime) {
+        self.place_among(name, &[])
+    }
+
+    /// Of two copies with the same generation, one that is `mounted` is meant.
+    fn place_among(&self, name: &str, mounted: &[(String, Runtime)]) -> (String, Runtime) {
         let copies = self.visible().filter(|((other, _), _)| other == name);
-        let latest = copies.max_by_key(|(_, it)| it.stamp.as_ref().map(|it| it.generation));
+        let latest = copies.max_by_key(|(key, it)| {
+            (it.stamp.as_ref().map(|it| it.generation), mounted.contains(key))
+        });
         latest.map_or_else(|| (name.to_owned(), self.runtime), |(key, _)| key.clone())
     }
 
@@ -56,9 +63,9 @@ impl Disk {
         VolumeReport::of(&Vec::from_iter(self.visible().map(|(key, files)| listed(&key.0, files))))
     }
 
-    pub fn obey(&mut self, orders: Vec<StampOrder>) {
+    pub fn obey(&mut self, orders: Vec<StampOrder>, mounted: &[(String, Runtime)]) {
         for StampOrder { name, stamp, .. } in orders {
-            let place = self.place(&name);
+            let place = self.place_among(&name, mounted);
             if let Some(files) = self.volumes.get_mut(&place) {
                 files.put_stamp(stamp, &mut self.nonces);
             }

@@ -311,7 +311,8 @@ impl World {
             }
         }
         for agent in self.agents.iter_mut().filter(|agent| listed.contains(&agent.node)) {
-            agent.disk.obey(stamp_orders(&self.store, &agent.node));
+            let mounted = agent.mounted();
+            agent.disk.obey(stamp_orders(&self.store, &agent.node), &mounted);
         }
         self.answer(&step, stored);
         self.follow_members();
