@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 31] = [
+const LOOPS: [&str; 32] = [
     "address",
     "announcer",
     "attached-containers",
@@ -22,6 +22,7 @@ const LOOPS: [&str; 31] = [
     "engine-api",
     "engine-api-tasks",
     "floating-ips",
+    "flow-sweep",
     "host-checks",
     "images",
     "keeper",
