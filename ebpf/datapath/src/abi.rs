@@ -64,7 +64,7 @@ const _: () = {
     assert!(size_of::<SnatFlow>() == 32);
     assert!(size_of::<Forwarder>() == 72);
     assert!(size_of::<Binding>() == 80);
-    assert!(size_of::<IpsecRules>() == 1_736);
+    assert!(size_of::<IpsecRules>() == 1_728);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
     assert!(size_of::<Config>() == 88);

@@ -54,15 +54,15 @@ impl IpsecRules {
     #[inline(always)]
     #[must_use]
     pub fn cover(&self, packet: &Selector, known: &Selector) -> bool {
-        for (rule, _) in self.rules.iter().zip(0..self.count) {
+        for rule in &self.rules {
             let (mut differences, mut doubts) = (0, 0);
             for word in 0..packet.0.len() {
                 let mask = rule.mask.0[word];
                 differences |= (packet.0[word] ^ rule.value.0[word]) & mask & known.0[word];
                 doubts |= mask & !known.0[word];
             }
-            if differences | doubts & rule.allows_cleartext.wrapping_neg() == 0 {
-                return rule.allows_cleartext == 0;
+            if differences | doubts & rule.covers.wrapping_sub(1) == 0 {
+                return rule.covers != 0;
             }
         }
         false

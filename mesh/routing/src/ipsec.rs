@@ -47,7 +47,7 @@ impl Policy {
                 self.port_masks,
                 (mark_mask, interface_mask),
             ),
-            allows_cleartext: self.allows_cleartext.into(),
+            covers: (!self.allows_cleartext).into(),
         }
     }
 }
@@ -112,9 +112,9 @@ impl Table {
 fn rules(mut policies: Vec<&Policy>) -> IpsecRules {
     policies.sort_by_key(|it| (it.priority, it.allows_cleartext));
     while policies.pop_if(|last| last.allows_cleartext).is_some() {}
-    let mut rules =
-        IpsecRules { count: policies.len().min(IPSEC_RULES_MAX) as u64, ..<_>::default() };
+    let mut rules = IpsecRules::default();
     if policies.len() > IPSEC_RULES_MAX {
+        rules.rules[IPSEC_RULES_MAX - 1].covers = 1;
         policies.truncate(IPSEC_RULES_MAX - 1);
     }
     rules.rules.iter_mut().zip(policies).for_each(|(rule, policy)| *rule = policy.rule());

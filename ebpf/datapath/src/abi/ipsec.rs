@@ -43,16 +43,14 @@ pub struct IpsecRule {
     pub value: Selector,
     /// The bits that count.
     pub mask: Selector,
-    /// 1 if the policy lets its packets leave in the clear, otherwise 0.
-    pub allows_cleartext: u64,
+    /// 0 if the policy lets its packets leave in the clear, otherwise 1.
+    pub covers: u64,
 }
 
 /// Value of `IPSEC_POLICIES`, a trie by destination: all policies that apply to that network.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct IpsecRules {
-    /// How many of the rules are in use.
-    pub count: u64,
-    /// The first that matches decides.
+    /// The first that matches decides. An unused one is zero, and so lets every packet leave.
     pub rules: [IpsecRule; IPSEC_RULES_MAX],
 }

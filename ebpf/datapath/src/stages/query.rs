@@ -62,7 +62,16 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     if request.caller != Caller::Mesh || message.flags & Message::OWN != 0 {
         return Ok(leave_to(Stage::Search));
     }
-    let (_, ingress) = arrival(packet, tables.config().ok_or(Reason::NotReady)?, tables)?;
+    let config = tables.config().ok_or(Reason::NotReady)?;
+    // Two nodes have swapped their addresses, and the one that was meant has not been asked.
+    if message.kind == MessageKind::Absent
+        && tables
+            .backend_of(request.service, message.backend)
+            .is_some_and(|it| it.node != config.node)
+    {
+        tables.leave_message(&Message { flags: message.flags | Message::INCOMPLETE, ..*message });
+    }
+    let (_, ingress) = arrival(packet, config, tables)?;
     send_message(packet, ingress, request, tables)
 }
 
@@ -94,12 +103,6 @@ fn scan<T: Tables>(
             break;
         }
         number = next;
-    }
-    // Two nodes have swapped their addresses, and the one that was meant has not been asked.
-    if kind == MessageKind::Absent
-        && tables.backend_of(request.service, query.backend).is_some_and(|it| it.node != node)
-    {
-        flags = Message::INCOMPLETE;
     }
     let cursor = if kind == MessageKind::Query { number } else { 0 };
     // It may name a task with a provisional session by now.
