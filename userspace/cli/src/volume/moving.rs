@@ -10,11 +10,11 @@ use anyhow::{Context as _, Error, Result, anyhow, ensure};
 use shoal_api::local_volume::MOVE_LEASE;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
-    BeginVolumeMove, ExistingCopy, InfoRequest, Node, NodeState, Task, VolumeLocation,
+    BeginVolumeMove, ExistingCopy, InfoRequest, Node, NodeState, Task, Volume, VolumeLocation,
 };
 use shoal_docker_model::resolve::resolve;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{locations, members, transfer};
 use crate::client::Client;
@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// For a node to unmount a volume after its last task has ended.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For the source to mark its copy, which it is told at its next heartbeat.
+const MARK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Flags and arguments of `shoal volume move`.
 #[derive(clap::Args)]
@@ -118,6 +120,8 @@ impl Move<'_> {
         if let Err(error) = outcome {
             return Err(self.cancel(id, &error).await);
         }
+        // A source that does not respond gets its mark when it returns.
+        let _ = timeout(MARK_TIMEOUT, self.wait_for_marks(&sources)).await;
         let (from, to) = (&self.from.name, &self.to.name);
         for VolumeLocation { name, .. } in &sources {
             if self.from.id == self.to.id {
@@ -221,6 +225,20 @@ impl Move<'_> {
             );
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Waits until the source has marked its copies as outdated, so that no export that follows the
+    /// move takes them for current.
+    async fn wait_for_marks(&self, sources: &[VolumeLocation]) -> Result<()> {
+        let is_unmarked = |volume: &Volume| {
+            volume.stamp.as_ref().is_some_and(|it| !it.outdated)
+                && sources.iter().any(|it| it.name == volume.name && it.stamp == volume.stamp)
+        };
+        while self.from.id != self.to.id && self.from.volumes(false).await?.iter().any(is_unmarked)
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// Renews the lease, also through an election. Returns only when it is lost.
