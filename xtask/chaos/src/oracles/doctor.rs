@@ -26,7 +26,7 @@ pub fn during<T>(
             while done.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let began = Instant::now();
                 let output = cluster.operator(Some(step)).ask("doctor --format {{.Severity}}");
-                if output.is_ok_and(|it| it.trim() == "ok") {
+                if output.is_ok_and(|it| it.lines().all(|severity| severity == "ok")) {
                     all_clear.push(began..Instant::now());
                 }
             }
