@@ -122,7 +122,7 @@ pub(crate) fn update(
     let status = status.map(|status| UpdateStatus { forced, ..status });
     let (update_status, previous_spec) = if request.rollback {
         // A canary was never meant for all tasks, so no second rollback leads to it.
-        (status, Some(old).filter(|_| service.stable_version().is_none()))
+        (status, service.stable_version().is_none().then_some(old))
     } else {
         let fresh = beside_canary(&service, &spec, status)?;
         match Unfinished::of(&service) {

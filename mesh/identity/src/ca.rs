@@ -113,34 +113,42 @@ impl RootCertificate {
         if !verify::is_anchor(der) {
             return Err(CaError::Unreadable);
         }
-        let body = certificate.tbs_certificate;
-        let constraints = body.get::<BasicConstraints>().map_err(|_| CaError::Unreadable)?;
-        let usage = body.get::<KeyUsage>().map_err(|_| CaError::Unreadable)?;
+        let body = certificate.tbs_certificate();
+        let constraints =
+            body.get_extension::<BasicConstraints>().map_err(|_| CaError::Unreadable)?;
+        let usage = body.get_extension::<KeyUsage>().map_err(|_| CaError::Unreadable)?;
         let may_sign = usage.is_none_or(|(_, usage)| usage.key_cert_sign());
         if !constraints.is_some_and(|(_, it)| it.ca) || !may_sign {
             return Err(CaError::NotAuthority);
         }
-        if body.get::<NameConstraints>().map_err(|_| CaError::Unreadable)?.is_some() {
+        if body.get_extension::<NameConstraints>().map_err(|_| CaError::Unreadable)?.is_some() {
             return Err(CaError::Constrained);
         }
-        let not_before = x509::instant(body.validity.not_before);
-        let not_after = x509::instant(body.validity.not_after);
+        let not_before = x509::instant(body.validity().not_before);
+        let not_after = x509::instant(body.validity().not_after);
         if now < not_before {
             return Err(CaError::NotYet { at: date(not_before) });
         }
         if not_after < now {
             return Err(CaError::Expired { at: date(not_after) });
         }
-        let public_der = x509::der(&body.subject_public_key_info);
+        let public_der = x509::der(body.subject_public_key_info());
         if !verify::can_check(&public_der) {
             return Err(CaError::Unverifiable);
         }
-        let key_id = body.get::<SubjectKeyIdentifier>().map_err(|_| CaError::Unreadable)?;
+        let key_id =
+            body.get_extension::<SubjectKeyIdentifier>().map_err(|_| CaError::Unreadable)?;
         let key_id = match key_id {
             Some((_, id)) => id.0.as_bytes().to_vec(),
             None => x509::key_id(&public_der),
         };
-        Ok(Self { der: der.clone(), subject: body.subject, public_der, key_id, not_after })
+        Ok(Self {
+            der: der.clone(),
+            subject: body.subject().clone(),
+            public_der,
+            key_id,
+            not_after,
+        })
     }
 
     /// The certificate as PEM, without any text around it.

@@ -58,13 +58,13 @@ impl Certificate {
     /// [`CertificateError`].
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let certificate = parse(der)?;
-        let body = &certificate.tbs_certificate;
-        let public = p256_key(&x509::der(&body.subject_public_key_info))
+        let body = certificate.tbs_certificate();
+        let public = p256_key(&x509::der(body.subject_public_key_info()))
             .ok_or(CertificateError::Algorithm)?;
         Ok(Self {
-            identity: identity(&body.subject).ok_or(CertificateError::NotANode)?,
-            not_before: x509::instant(body.validity.not_before),
-            not_after: x509::instant(body.validity.not_after),
+            identity: identity(body.subject()).ok_or(CertificateError::NotANode)?,
+            not_before: x509::instant(body.validity().not_before),
+            not_after: x509::instant(body.validity().not_after),
             der: der.to_vec(),
             public_der: key::public_der(public),
         })
@@ -136,7 +136,7 @@ fn identity(subject: &Name) -> Option<Identity> {
 
 /// The only name of that kind. `None` if there is none, an empty one, or several.
 pub(crate) fn only(subject: &Name, kind: ObjectIdentifier) -> Option<String> {
-    let mut parts = subject.0.iter().flat_map(|part| part.0.iter()).filter(|part| part.oid == kind);
+    let mut parts = subject.iter().filter(|part| part.oid == kind);
     let part = parts.next()?;
     if parts.next().is_some() {
         return None;
@@ -197,8 +197,7 @@ mod tests {
     fn a_name_that_is_not_a_nodes_is_refused() {
         let read = |subject| Certificate::from_der(&signed(subject)).map(|read| read.identity);
         assert!(read(x509::node_name("c", "swarm-worker", "n")).is_ok());
-        let mut twice = x509::node_name("c", "swarm-worker", "n");
-        twice.0.extend(x509::root_name("other").0);
+        let twice = x509::name(&[(O, "c"), (OU, "swarm-worker"), (CN, "n"), (CN, "other")]);
         for subject in [
             x509::root_name("swarm-ca"),
             x509::node_name("c", "swarm-boss", "n"),

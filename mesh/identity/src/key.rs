@@ -97,6 +97,11 @@ impl Key {
         let signature: Signature = self.0.sign(message);
         signature.to_der().as_bytes().to_vec()
     }
+
+    /// The key in the form that signs certificates.
+    pub(crate) fn signer(&self) -> &SigningKey {
+        &self.0
+    }
 }
 
 impl fmt::Debug for Key {

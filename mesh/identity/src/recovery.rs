@@ -79,15 +79,16 @@ impl Recovery {
     /// Reads a certificate, whoever signed it. `None` if it is not that of a recovery.
     #[must_use]
     pub fn from_der(der: &[u8]) -> Option<Self> {
-        let body = parse(der).ok()?.tbs_certificate;
-        let part = |kind| only(&body.subject, kind);
+        let certificate = parse(der).ok()?;
+        let body = certificate.tbs_certificate();
+        let part = |kind| only(body.subject(), kind);
         part(OU).filter(|unit| unit == UNIT)?;
         Some(Self {
             epoch: part(SERIAL_NUMBER)?.parse().ok()?,
             cluster_id: part(O)?,
             node_id: part(CN)?,
             addr: part(L)?,
-            at: x509::instant(body.validity.not_before),
+            at: x509::instant(body.validity().not_before),
             der: der.to_vec(),
         })
     }
@@ -109,9 +110,9 @@ impl Recovery {
     pub fn is_signed_by(&self, roots_pem: &str) -> bool {
         let verify = |root: &Vec<u8>| {
             let (own, root) = (parse(&self.der).ok()?, parse(root).ok()?);
-            let key = p256_key(&x509::der(&root.tbs_certificate.subject_public_key_info))?;
-            let signature = DerSignature::try_from(own.signature.as_bytes()?).ok()?;
-            VerifyingKey::from(key).verify(&x509::der(&own.tbs_certificate), &signature).ok()
+            let key = p256_key(&x509::der(root.tbs_certificate().subject_public_key_info()))?;
+            let signature = DerSignature::try_from(own.signature().as_bytes()?).ok()?;
+            VerifyingKey::from(key).verify(&x509::der(own.tbs_certificate()), &signature).ok()
         };
         pem::certificates(roots_pem).is_ok_and(|roots| roots.iter().find_map(verify).is_some())
     }

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use p256::ecdsa::DerSignature;
 use sha2::{Digest as _, Sha256};
 use shoal_api::time::Timestamp;
 use x509_cert::attr::AttributeTypeAndValue;
-use x509_cert::certificate::{CertificateInner, TbsCertificateInner, Version};
+use x509_cert::builder::profile::BuilderProfile;
+use x509_cert::builder::{self, Builder as _, CertificateBuilder};
+use x509_cert::certificate::TbsCertificate;
 use x509_cert::der::asn1::{
     Any, BitString, GeneralizedTime, Ia5String, ObjectIdentifier, OctetString, SetOfVec, UtcTime,
     Utf8StringRef,
@@ -21,10 +24,12 @@ use x509_cert::ext::pkix::{
     AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, KeyUsages,
     SubjectAltName, SubjectKeyIdentifier,
 };
-use x509_cert::name::{Name, RelativeDistinguishedName};
+use x509_cert::name::{Name, RdnSequence, RelativeDistinguishedName};
 use x509_cert::request::{CertReq, CertReqInfo};
 use x509_cert::serial_number::SerialNumber;
-use x509_cert::spki::{AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned};
+use x509_cert::spki::{
+    AlgorithmIdentifierOwned, SubjectPublicKeyInfoOwned, SubjectPublicKeyInfoRef,
+};
 use x509_cert::time::{Time, Validity};
 
 use crate::key::Key;
@@ -61,11 +66,33 @@ impl Template<'_> {
     pub(crate) fn sign(self, key: &Key) -> Vec<u8> {
         let public = SubjectPublicKeyInfoOwned::from_der(self.public_der)
             .expect("the public key was checked when it was read");
+        let validity = Validity::new(time(self.not_before), time(self.not_after));
+        let serial = serial(self.serial);
+        let builder = CertificateBuilder::new(self, serial, validity, public).expect(SMALL);
+        der(&builder.build::<_, DerSignature>(key.signer()).expect(SMALL))
+    }
+}
+
+impl BuilderProfile for Template<'_> {
+    fn get_issuer(&self, _: &Name) -> Name {
+        self.issuer.clone()
+    }
+
+    fn get_subject(&self) -> Name {
+        self.subject.clone()
+    }
+
+    fn build_extensions(
+        &self,
+        _: SubjectPublicKeyInfoRef<'_>,
+        _: SubjectPublicKeyInfoRef<'_>,
+        _: &TbsCertificate,
+    ) -> builder::Result<Vec<Extension>> {
         let mut extensions = vec![
             extension(true, &constraints(&self.usage)),
             extension(true, &key_usage(&self.usage)),
             extension(false, &SubjectKeyIdentifier(octets(key_id(self.public_der)))),
-            extension(false, &authority(self.issuer_key_id)),
+            extension(false, &authority(self.issuer_key_id.clone())),
         ];
         if let Use::Node { dns } = self.usage {
             let usages = ExtendedKeyUsage(vec![ID_KP_SERVER_AUTH, ID_KP_CLIENT_AUTH]);
@@ -74,25 +101,7 @@ impl Template<'_> {
             let names = SubjectAltName(names.map(GeneralName::DnsName).collect());
             extensions.push(extension(false, &names));
         }
-        let tbs = TbsCertificateInner {
-            version: Version::V3,
-            serial_number: serial(self.serial),
-            signature: algorithm(),
-            issuer: self.issuer,
-            validity: Validity {
-                not_before: time(self.not_before),
-                not_after: time(self.not_after),
-            },
-            subject: self.subject,
-            subject_public_key_info: public,
-            issuer_unique_id: None,
-            subject_unique_id: None,
-            extensions: Some(extensions),
-        };
-        let signature = bits(&key.sign(&der(&tbs)));
-        let certificate: CertificateInner =
-            CertificateInner { tbs_certificate: tbs, signature_algorithm: algorithm(), signature };
-        der(&certificate)
+        Ok(extensions)
     }
 }
 
@@ -147,9 +156,9 @@ pub(crate) fn name(parts: &[(ObjectIdentifier, &str)]) -> Name {
         let text = Utf8StringRef::new(text).expect(SMALL);
         let value = Any::encode_from(&text).expect(SMALL);
         let pair = AttributeTypeAndValue { oid: *oid, value };
-        RelativeDistinguishedName(SetOfVec::try_from(vec![pair]).expect("one is in order"))
+        RelativeDistinguishedName::try_from(vec![pair]).expect("one is in order")
     };
-    x509_cert::name::RdnSequence(parts.iter().map(part).collect())
+    Name::hazmat_from_rdn_sequence(RdnSequence::from(parts.iter().map(part).collect::<Vec<_>>()))
 }
 
 /// Encodes an instant in whole seconds, as `UTCTime` until 2049 (RFC 5280, section 4.1.2.5).

@@ -62,7 +62,7 @@ fn believed(chain_pem: &str, trust: &Trust, now: Timestamp) -> bool {
     let chain: Vec<_> = ders.iter().map(|der| CertificateDer::from(der.clone())).collect();
     let (own, between) = chain.split_first().unwrap();
     let at = UnixTime::since_unix_epoch(Duration::from_nanos(now.nanos()));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let client = WebPkiClientVerifier::builder_with_provider(trust.roots.clone(), provider.clone())
         .build()
         .unwrap()
@@ -80,6 +80,11 @@ fn believed(chain_pem: &str, trust: &Trust, now: Timestamp) -> bool {
 
 fn name(name: &str) -> ServerName<'_> {
     ServerName::try_from(name).unwrap()
+}
+
+#[expect(deprecated, reason = "it is the provider that the product uses")]
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 #[test]
@@ -172,7 +177,7 @@ fn a_worker_does_not_pass_for_a_manager_and_a_node_not_for_a_root() {
     let roots = trust(&root.cert_pem());
     let ders = pem::certificates(&worker).unwrap();
     let own = CertificateDer::from(ders[0].clone());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = provider();
     let verifier =
         WebPkiServerVerifier::builder_with_provider(roots.roots.clone(), provider).build().unwrap();
     let at = UnixTime::since_unix_epoch(Duration::from_nanos(NOW.nanos()));

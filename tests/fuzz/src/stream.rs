@@ -34,7 +34,7 @@ pub fn run(input: &[u8]) {
 
 fn change(bytes: &[u8], changes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    for change in changes.chunks_exact(3).take(16) {
+    for change in changes.as_chunks::<3>().0.iter().take(16) {
         let place = usize::from(u16::from_le_bytes([change[0], change[1]])) % (bytes.len() + 1);
         match change[2] {
             0 => bytes.truncate(place),

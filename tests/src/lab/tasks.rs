@@ -118,7 +118,7 @@ fn checksum_errors() -> Result<Vec<String>> {
 fn nonzero_checksum_errors(snmp: &str, snmp6: &str) -> Vec<String> {
     let mut bad = Vec::new();
     let lines: Vec<&str> = snmp.lines().collect();
-    for pair in lines.chunks_exact(2) {
+    for pair in lines.as_chunks::<2>().0 {
         let mut fields = pair[0].split_whitespace().zip(pair[1].split_whitespace());
         let protocol = fields.next().map_or("", |(name, _)| name.trim_end_matches(':'));
         for (name, value) in fields {

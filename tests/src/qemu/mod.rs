@@ -106,7 +106,7 @@ impl Guest<'_> {
         let program = Path::new(self.command.first().context("no program")?);
         let archive = directory.path().join("initramfs");
         let files = [self.files, &[Path::new(BUSYBOX)]].concat();
-        let program = Some(program).filter(|_| self.disk.is_none());
+        let program = self.disk.is_none().then_some(program);
         initramfs::write(&archive, &init()?, program, &files, &self.modules()?)?;
         if let Some(root) = self.disk {
             let mut make = Command::new("mke2fs");

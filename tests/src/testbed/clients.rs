@@ -76,7 +76,7 @@ impl ClientTables for Memory {
 /// Writes the client's sets.
 pub(super) fn fill(ebpf: &mut Ebpf, world: &World) -> Result<()> {
     let mut map = Array::<_, u64>::try_from(ebpf.map_mut(maps::CLIENTS).context("no clients")?)?;
-    Ok(held(world).try_for_each(|(index, entry)| map.set(index, entry, 0))?)
+    Ok(held(world).try_for_each(|(index, entry)| map.set(index, &entry, 0))?)
 }
 
 /// What the kernel's map says.

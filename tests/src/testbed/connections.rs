@@ -108,12 +108,12 @@ impl ConnectionTables for Memory {
 pub(super) fn fill(ebpf: &mut Ebpf, watched: &Watched) -> Result<()> {
     let task = TaskKey::of(&watched.key);
     let cpus = nr_cpus().map_err(|(path, error)| anyhow!("{path}: {error}"))?;
-    let zeros = PerCpuValues::try_from(vec![Connections::default(); cpus])?;
-    PerCpuHashMap::try_from(map(ebpf, maps::CONNECTIONS)?)?.insert(task, zeros, 0)?;
-    HashMap::try_from(map(ebpf, maps::LOGGED)?)?.insert(task, watched.logged, 0)?;
-    Array::try_from(map(ebpf, maps::HANDSHAKES)?)?.set(watched.index(), watched.timer, 0)?;
+    let zeros = PerCpuValues::try_from(vec![Connections::default(); cpus.get() as usize])?;
+    PerCpuHashMap::try_from(map(ebpf, maps::CONNECTIONS)?)?.insert(&task, zeros, 0)?;
+    HashMap::try_from(map(ebpf, maps::LOGGED)?)?.insert(&task, &watched.logged, 0)?;
+    Array::try_from(map(ebpf, maps::HANDSHAKES)?)?.set(watched.index(), &watched.timer, 0)?;
     let state = FlowLogState { until: watched.until, lost: 0 };
-    Ok(Array::try_from(map(ebpf, maps::FLOW_LOG_STATE)?)?.set(0, state, 0)?)
+    Ok(Array::try_from(map(ebpf, maps::FLOW_LOG_STATE)?)?.set(0, &state, 0)?)
 }
 
 /// Reads what came of it, and takes it out again.

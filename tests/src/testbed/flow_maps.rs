@@ -81,13 +81,13 @@ pub(super) fn fill(
         }
     }
     let mut map = array::<FlowSet>(ebpf, maps::FLOW_SETS)?;
-    (0..).zip(&sets).try_for_each(|(index, set)| map.set(index, set.plain(), 0))?;
+    (0..).zip(&sets).try_for_each(|(index, set)| map.set(index, &set.plain(), 0))?;
     match placement {
         Placement::Disabled => shape.sets = 0,
         Placement::Inherited => shape.overflow_until = TICK.overflow_until(),
         Placement::Sets | Placement::Overflow => {}
     }
-    Ok(array(ebpf, maps::FLOW_SHAPE)?.set(0, shape, 0)?)
+    Ok(array(ebpf, maps::FLOW_SHAPE)?.set(0, &shape, 0)?)
 }
 
 /// The flows as lookups find them.

@@ -85,7 +85,7 @@ impl RateTables for Memory {
 pub(super) fn fill_cells(ebpf: &mut Ebpf, world: &World) -> Result<()> {
     let mut map = Array::<_, u64>::try_from(ebpf.map_mut(maps::RATE_CELLS).context("no cells")?)?;
     for index in world.limits.keys().copied().flat_map(cells_of_client) {
-        map.set(index, world.cells.get(&index).copied().unwrap_or(0), 0)?;
+        map.set(index, &world.cells.get(&index).copied().unwrap_or(0), 0)?;
     }
     Ok(())
 }

@@ -159,7 +159,7 @@ fn transfers_between_ipv6_nodes_survive_the_loss_of_either_table_and_of_the_daem
     let forget = |host| -> Result<()> {
         let map = MapData::from_pin(cluster.lab.host_dir(host).join("bpf/maps/TAGS_0"))?;
         let mut tags = Array::<_, TagEntry>::try_from(Map::from_map_data(map)?)?;
-        Ok((0..TAG_ENTRIES).try_for_each(|index| tags.set(index, TagEntry::default(), 0))?)
+        Ok((0..TAG_ENTRIES).try_for_each(|index| tags.set(index, &TagEntry::default(), 0))?)
     };
     grows(cluster, ("n2", "bypass_resent"), 1, || cluster.must(forget("n1")));
     transfers.are_tagged("n1");

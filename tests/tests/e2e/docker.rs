@@ -378,7 +378,7 @@ pub fn config_map(cluster: &Cluster, host: &str) -> Result<Array<MapData, Config
 pub fn age(cluster: &Cluster, host: &str) -> Result<()> {
     let mut config = config_map(cluster, host)?;
     let held = config.get(&0, 0)?;
-    Ok(config.set(0, Config { abi: held.abi - 1, ..held }, 0)?)
+    Ok(config.set(0, &Config { abi: held.abi - 1, ..held }, 0)?)
 }
 
 #[test]

@@ -190,7 +190,7 @@ fn parse(hex: &str) -> Option<IpAddr> {
         return Some(Ipv4Addr::from(word(0)?.to_ne_bytes()).into());
     }
     let mut bytes = [0; 16];
-    for (at, bytes) in bytes.chunks_exact_mut(4).enumerate() {
+    for (at, bytes) in bytes.as_chunks_mut::<4>().0.iter_mut().enumerate() {
         bytes.copy_from_slice(&word(at)?.to_ne_bytes());
     }
     Some(Ipv6Addr::from(bytes).to_canonical())

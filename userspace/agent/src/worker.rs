@@ -290,7 +290,7 @@ mod tests {
     impl Controller for Undying {
         async fn inspect(&mut self) -> Result<RunState, ExecutorError> {
             let fails = |left: u32| left.checked_sub(1);
-            let failed = self.faults.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fails);
+            let failed = self.faults.try_update(Ordering::Relaxed, Ordering::Relaxed, fails);
             assert!(failed.is_err(), "a fault");
             Ok(RunState::Running { pid: 1 })
         }

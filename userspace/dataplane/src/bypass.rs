@@ -120,7 +120,7 @@ impl Paths {
     }
 
     fn set(&mut self, field: PathField, node: u16, value: u32) -> Result<(), Error> {
-        self.0.set(field.of(node), value, 0).map_err(failed(maps::BYPASS_PATHS))
+        self.0.set(field.of(node), &value, 0).map_err(failed(maps::BYPASS_PATHS))
     }
 
     fn counts(&self, node: u16) -> Result<FlowCounts, Error> {

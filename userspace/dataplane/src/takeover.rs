@@ -74,7 +74,7 @@ impl Before {
 /// Gives the programs that stay their own configuration again.
 pub(crate) fn put_back(pins: &Pins, config: Config) {
     let map = open_config(&pins.maps().join(maps::CONFIG));
-    if let Some(Err(error)) = map.map(|mut map| map.set(0, config, 0)) {
+    if let Some(Err(error)) = map.map(|mut map| map.set(0, &config, 0)) {
         warn!(%error, "failed to restore the running programs' configuration after a failed start");
     }
 }

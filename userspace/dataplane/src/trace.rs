@@ -25,7 +25,7 @@ impl Dataplane {
     ) -> Result<(), Error> {
         match (filter, &mut self.tracing) {
             (Some(filter), Some(tracing)) => {
-                tracing.filter.set(0, filter, 0).map_err(failed(maps::FILTER))
+                tracing.filter.set(0, &filter, 0).map_err(failed(maps::FILTER))
             }
             (Some(filter), None) => self.start_tracing(filter, teller).await,
             (None, _) => self.stop_tracing().await,
@@ -36,7 +36,7 @@ impl Dataplane {
         // `prepare_trace` loads nothing during a changeover.
         let mut traced = self.loading.take().ok_or(Error::ChangingOver)?.programs().await?;
         let mut map: Array<MapData, Filter> = take(&mut traced, maps::FILTER)?;
-        map.set(0, filter, 0).map_err(failed(maps::FILTER))?;
+        map.set(0, &filter, 0).map_err(failed(maps::FILTER))?;
         let events: RingBuf<MapData> = take(&mut traced, maps::EVENTS)?;
         let lost = take(&mut traced, maps::LOST)?;
         let events = sys::watch(events).map_err(Error::io("wait for events"))?;

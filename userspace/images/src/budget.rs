@@ -32,7 +32,7 @@ impl Budget {
     /// Takes some of it.
     pub(crate) fn spend(&self, bytes: u64) -> Result<(), TooLarge> {
         let take = |left: u64| left.checked_sub(bytes);
-        let taken = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        let taken = self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, take);
         taken.map(drop).map_err(|_| TooLarge { limit: self.limit })
     }
 }

@@ -233,7 +233,7 @@ mod tests {
                 digest: Digest::of(b""),
                 size: u64::try_from(number).unwrap(),
                 media_type: String::new(),
-                platform: Some(platform(text)).filter(|_| !text.is_empty()),
+                platform: (!text.is_empty()).then(|| platform(text)),
                 annotations: BTreeMap::new(),
             };
             let manifests = listed.iter().enumerate().map(one).collect();

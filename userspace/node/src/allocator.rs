@@ -4,22 +4,23 @@
 //! it does not: the C library's allocator took a quarter of `bench scale`'s time.
 #![allow(unsafe_code, reason = "mimalloc is told how to behave before anything allocates")]
 
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 
-use libmimalloc_sys::mi_option_set;
+use libmimalloc_sys::{
+    mi_option_arena_eager_commit, mi_option_purge_delay, mi_option_set, mi_option_t,
+};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What differs from mimalloc's defaults: options by their numbers in the `mimalloc.h` of the
-/// version that the workspace pins.
-const OPTIONS: [(c_int, c_long); 2] = [
-    // `arena_eager_commit`: memory comes piece by piece, where the kernel would give huge pages for
-    // a whole arena at once. Of a small daemon, 40 MB were never used.
-    (4, 0),
-    // `purge_delay`, in milliseconds: a second by default, after which a daemon that has started
-    // and become quiet does not come by any more to give back what its start took.
-    (15, 10),
+/// The options that differ from mimalloc's defaults.
+const OPTIONS: [(mi_option_t, c_long); 2] = [
+    // Memory comes piece by piece, where the kernel would give huge pages for a whole arena at
+    // once. Of a small daemon, 40 MB were never used.
+    (mi_option_arena_eager_commit, 0),
+    // In milliseconds. The default is a second, after which a daemon that has started and become
+    // quiet does not come by any more to give back what its start took.
+    (mi_option_purge_delay, 10),
 ];
 
 /// The C library calls what stands here before `main`, where the first arena would be there

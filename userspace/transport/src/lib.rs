@@ -33,4 +33,4 @@ pub use error::{DialError, Refusal, dial_error};
 pub use handshakes::{Handshake, HandshakeError, Handshakes};
 pub use serve::serve;
 pub use stream::Stream;
-pub use verify::CredentialsError;
+pub use verify::{CredentialsError, PROVIDER};

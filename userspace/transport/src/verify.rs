@@ -49,7 +49,9 @@ pub enum CredentialsError {
 /// The one protocol that is spoken.
 pub(crate) const ALPN: &[u8] = b"h2";
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+/// The cryptography of all TLS connections in a cluster.
+#[expect(deprecated, reason = "the other provider, aws-lc, is a much larger C build")]
+pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 /// The certificate is of another cluster under the same root.

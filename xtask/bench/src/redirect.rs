@@ -1,5 +1,6 @@
 //! The bare redirect: a TC program that only sets MACs and redirects. No program can be faster.
 
+use std::ffi::CString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -31,7 +32,7 @@ impl Hop<'_> {
         let hop = [&index.to_ne_bytes()[..], &is_peer.to_ne_bytes(), &self.to, &own].concat();
         let map = programs.map_mut("HOPS").context("no map")?;
         let mut hops = Array::<_, [u8; 20]>::try_from(map)?;
-        Ok(hops.set(second_byte.into(), <[u8; 20]>::try_from(&hop[..])?, 0)?)
+        Ok(hops.set(second_byte.into(), &<[u8; 20]>::try_from(&hop[..])?, 0)?)
     }
 }
 
@@ -79,6 +80,7 @@ impl Redirect {
 pub fn attach_tc(programs: &mut Ebpf, netns: &Path, interface: &str, program: &str) -> Result<()> {
     let attached = netns::inside(netns, || {
         let program = kernel::tc(programs, program)?;
+        let interface = &CString::new(interface)?;
         // A kernel without tcx needs the qdisc, which would slow plain routing on the others.
         if program.attach(interface, TcAttachType::Ingress).is_err() {
             tc::qdisc_add_clsact(interface)?;

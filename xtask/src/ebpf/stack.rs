@@ -124,13 +124,7 @@ mod tests {
     use super::*;
 
     fn instruction(code: u8, [to, from]: [u8; 2], off: i16, imm: i32) -> bpf_insn {
-        bpf_insn {
-            code,
-            _bitfield_align_1: [],
-            _bitfield_1: bpf_insn::new_bitfield_1(to, from),
-            off,
-            imm,
-        }
+        bpf_insn { code, _bitfield_1: bpf_insn::new_bitfield_1(to, from), off, imm }
     }
 
     #[test]

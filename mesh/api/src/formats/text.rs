@@ -23,7 +23,8 @@ impl NotText {
 /// It has another encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     let wide = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
+        let units: Vec<u16> =
+            bytes.as_chunks::<2>().0.iter().map(|pair| unit([pair[0], pair[1]])).collect();
         String::from_utf16(&units).ok()
     };
     let text = match bytes {

@@ -130,8 +130,8 @@ impl DenyList {
         {
             IpNetwork::new(IpAddr::from(*record.first_chunk::<N>()?), *record.last()?).ok()
         }
-        let ipv4 = self.ipv4.chunks_exact(5).filter_map(unpack::<4>);
-        ipv4.chain(self.ipv6.chunks_exact(17).filter_map(unpack::<16>))
+        let ipv4 = self.ipv4.as_chunks::<5>().0.iter().filter_map(|it| unpack::<4>(it));
+        ipv4.chain(self.ipv6.as_chunks::<17>().0.iter().filter_map(|it| unpack::<16>(it)))
     }
 
     /// How many they are.

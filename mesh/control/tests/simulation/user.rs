@@ -73,7 +73,7 @@ pub fn wish(store: &Store, dice: &mut Dice) -> Option<Write> {
             Write::UpdateService(UpdateServiceRequest {
                 service_id: service.id.clone(),
                 version: service.version() - stale,
-                spec: Some(spec).filter(|_| !rollback),
+                spec: (!rollback).then_some(spec),
                 rollback,
                 rebalance: false,
                 promote: false,

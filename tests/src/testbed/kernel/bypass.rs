@@ -27,7 +27,7 @@ impl Loaded {
         for (index, hint) in hints {
             all[*index as usize] = *hint;
         }
-        Ok(self.array::<Hints>(maps::TAG_HINTS)?.set(0, all, 0)?)
+        Ok(self.array::<Hints>(maps::TAG_HINTS)?.set(0, &all, 0)?)
     }
 
     /// Of the tags, it reads and clears those that a case begins with or expects.

@@ -20,7 +20,7 @@ impl Loaded {
         let (mut map, cpus) = (self.forwarders()?, nr_cpus().map_err(|(_, error)| error)?);
         old.forwarders.keys().try_for_each(|task| map.remove(task))?;
         for (task, forwarder) in &new.forwarders {
-            map.insert(task, PerCpuValues::try_from(vec![*forwarder; cpus])?, 0)?;
+            map.insert(task, PerCpuValues::try_from(vec![*forwarder; cpus.get() as usize])?, 0)?;
         }
         self.fill_inner_hash(maps::BINDINGS, new.bindings.clone().into_iter())?;
         self.fill_inner_hash(maps::BINDING_KEYS, new.keys.clone().into_iter())

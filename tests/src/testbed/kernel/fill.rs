@@ -30,7 +30,7 @@ impl Loaded {
         let mut config = world.config;
         let address = Ipv6Addr::from(config.address).to_canonical();
         config.set_address_flags(world.own_address(address).unwrap_or_default());
-        self.array::<Config>(maps::CONFIG)?.set(0, config, 0)?;
+        self.array::<Config>(maps::CONFIG)?.set(0, &config, 0)?;
         let frontends = |world: &World| {
             let by_index = |(key, value): (&(_, _), &_)| (frontend_index(key.0, key.1), *value);
             world.frontends.iter().map(by_index).collect::<BTreeMap<u32, Frontend>>()
@@ -43,7 +43,7 @@ impl Loaded {
         let own = own.filter_map(|it| Some((bytes(*it), world.own_address(*it)?)));
         self.fill_hash(maps::ADDRESSES, own)?;
         self.fill_hash(maps::ADDRESS_LINKS, world.address_links.clone().into_iter())?;
-        self.array::<u64>(maps::PROBES)?.set(0, u64::from(world.outdated_at), 0)?;
+        self.array::<u64>(maps::PROBES)?.set(0, &u64::from(world.outdated_at), 0)?;
         let uplinks = world.uplinks.iter().map(|(interface, uplink)| (*interface, *uplink));
         self.fill_hash(maps::UPLINKS, uplinks)?;
         let numbers = world.node_numbers.iter().map(|(address, number)| (*address, *number));
@@ -101,7 +101,7 @@ impl Loaded {
             trie.remove(&Key::new(*bits, *client))?;
         }
         for (bits, client) in new {
-            trie.insert(&Key::new(*bits, *client), 1, 0)?;
+            trie.insert(&Key::new(*bits, *client), &1, 0)?;
         }
         Ok(())
     }
@@ -119,7 +119,7 @@ impl Loaded {
             if slots.len() == SIZE && held.get(&key) != Some(&slots) {
                 let ring = Ring::of(slots).context("a ring has a fixed size")?;
                 let mut inner = Array::<MapData, Ring<SIZE>>::create(1, 0)?;
-                inner.set(0, ring, 0)?;
+                inner.set(0, &ring, 0)?;
                 rings.set(key, &inner, 0)?;
             }
         }
@@ -138,10 +138,10 @@ impl Loaded {
     ) -> Result<()> {
         let mut map = self.array::<V>(name)?;
         for gone in old.keys().filter(|key| !new.contains_key(key)) {
-            map.set(*gone, V::default(), 0)?;
+            map.set(*gone, &V::default(), 0)?;
         }
         for (key, value) in new {
-            map.set(*key, *value, 0)?;
+            map.set(*key, value, 0)?;
         }
         Ok(())
     }
@@ -156,10 +156,18 @@ impl Loaded {
 
     fn clear_counters(&mut self, services: impl Iterator<Item = u32>) -> Result<()> {
         let cpus = nr_cpus().map_err(|(path, error)| anyhow!("{path}: {error}"))?;
-        self.counters()?.set(0, PerCpuValues::try_from(vec![[Counter::default(); _]; cpus])?, 0)?;
+        self.counters()?.set(
+            0,
+            PerCpuValues::try_from(vec![[Counter::default(); _]; cpus.get() as usize])?,
+            0,
+        )?;
         for service in services {
             let (mut counters, key) = self.service_counter(service)?;
-            counters.set(key, PerCpuValues::try_from(vec![Counter::default(); cpus])?, 0)?;
+            counters.set(
+                key,
+                PerCpuValues::try_from(vec![Counter::default(); cpus.get() as usize])?,
+                0,
+            )?;
         }
         Ok(())
     }
@@ -174,7 +182,7 @@ pub(super) fn replace_entries<K: aya::Pod, V: aya::Pod>(
         map.remove(&key)?;
     }
     for (key, value) in new {
-        map.insert(key, value, 0)?;
+        map.insert(&key, &value, 0)?;
     }
     Ok(())
 }

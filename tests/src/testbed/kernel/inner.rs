@@ -18,7 +18,7 @@ impl Loaded {
             let create = || reopened(Array::<_, Backend>::create(BACKENDS_PAGE, 0)?.map());
             let page = self.inner(maps::BACKENDS, number / BACKENDS_PAGE, create)?;
             let backend = world.backends.get(number).copied().unwrap_or_default();
-            Array::<_, Backend>::try_from(page)?.set(number % BACKENDS_PAGE, backend, 0)?;
+            Array::<_, Backend>::try_from(page)?.set(number % BACKENDS_PAGE, &backend, 0)?;
         }
         self.fill_inner_hash(maps::PEERS, world.peers.clone().into_iter())?;
         self.fill_inner_hash(maps::PUBLISHED, world.published.clone().into_iter())?;
@@ -27,7 +27,7 @@ impl Loaded {
         let mut pins = self.pins()?;
         let deferred = world.searches.deferred.iter().map(|(index, it)| (PINS_MAX + index, *it));
         for (index, entry) in deferred.chain(world.searches.pins.clone()) {
-            pins.set(index, entry, 0)?;
+            pins.set(index, &entry, 0)?;
         }
         // Once it is there, it stays for later cases.
         let has_bitmap = world.has_deny_bitmap || self.inner.contains_key(&(maps::DENY_BITMAP, 0));

@@ -131,7 +131,7 @@ impl Loaded {
     /// As [`Self::new`].
     pub fn traced() -> Result<Self> {
         let mut loaded = Self::of("traced", true, 1024)?;
-        loaded.array::<Filter>(trace::maps::FILTER)?.set(0, Filter::ALL, 0)?;
+        loaded.array::<Filter>(trace::maps::FILTER)?.set(0, &Filter::ALL, 0)?;
         let events = loaded.ebpf.take_map(trace::maps::EVENTS).context("no events")?;
         loaded.events = Some(RingBuf::try_from(events)?);
         let lines = Lines::default();

@@ -90,7 +90,7 @@ impl Loaded {
             map.get(&entry, 0).is_ok_and(|bytes| bytes[byte] != 0)
         });
         for (mark, port) in &marks {
-            map.set(mark.place(*port).0, [0; 8], 0)?;
+            map.set(mark.place(*port).0, &[0; 8], 0)?;
         }
         Ok(marks)
     }
@@ -116,7 +116,7 @@ impl Loaded {
             let mut ring = map.get(&0, 0)?;
             taken.marked.extend(ring.slots[*index].has(Slot::PINNED).then_some((*key, *index)));
             ring.slots[*index] = case.world.ring(*key).context("no such ring")?[*index];
-            map.set(0, ring, 0)?;
+            map.set(0, &ring, 0)?;
         }
         Ok(taken)
     }
@@ -138,7 +138,7 @@ impl Loaded {
             let round = map.get(&u32::from(*node), 0)?;
             if round != 0 {
                 probes.insert(*node, round);
-                map.set(u32::from(*node), 0, 0)?;
+                map.set(u32::from(*node), &0, 0)?;
             }
         }
         let outdated_at = map.get(&0, 0)?;
@@ -175,7 +175,7 @@ pub(super) fn take<V: aya::Pod + Default + PartialEq>(
         let value = map.get(&index, 0)?;
         if value != V::default() {
             entries.insert(index, value);
-            map.set(index, V::default(), 0)?;
+            map.set(index, &V::default(), 0)?;
         }
     }
     Ok(entries)

@@ -39,6 +39,7 @@ fn docker_py_and_bollard_run_a_cluster() {
     let socket = cluster.lab.api_socket("n1").display().to_string();
     let docker = Docker::connect_with_unix(&socket, 60, API_DEFAULT_VERSION).unwrap();
     let runtime = tokio::runtime::Runtime::new().unwrap();
+    let docker = runtime.block_on(docker.negotiate_version()).unwrap();
     cluster.must(runtime.block_on(bollard(&docker, &image, cluster.lab.addr("n1").to_string())));
 }
 

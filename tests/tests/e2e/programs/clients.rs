@@ -91,7 +91,7 @@ impl Http {
             }
         }
         connection.read_exact(&mut vec![0; length]).context("the answer was cut off")?;
-        self.connection = Some(connection).filter(|_| !is_last && self.used < self.kept);
+        self.connection = (!is_last && self.used < self.kept).then_some(connection);
         Ok(Some(()))
     }
 }

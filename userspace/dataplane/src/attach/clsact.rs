@@ -4,7 +4,7 @@
 
 use std::error::Error as StdError;
 
-use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle};
+use aya::programs::tc::{self, NlOptions, SchedClassifierLink, TcAttach, TcHandle};
 use aya::programs::{SchedClassifier, TcAttachType};
 use tracing::debug;
 
@@ -31,20 +31,19 @@ pub(crate) fn clsact_handle(options: &Options) -> TcHandle {
 /// True if there was no filter of ours.
 pub(crate) fn attach_clsact(
     program: &mut SchedClassifier,
-    (interface, side): (&str, TcAttachType),
+    (interface, side): (u32, TcAttachType),
     handle: TcHandle,
 ) -> Result<bool, Cause> {
     // There may be one already, ours or another's; both are right.
     if let Err(error) = tc::qdisc_add_clsact(interface) {
         debug!(%error, interface, "clsact");
     }
-    let held = SchedClassifierLink::attached(interface, side, PRIORITY, handle, None)?;
+    let held = SchedClassifierLink::attached(interface, side.into(), PRIORITY, handle, None)?;
     let (id, new) = match program.attach_to_link(held) {
         Ok(id) => (id, false),
         Err(_) => {
-            let place = NlOptions { priority: PRIORITY, handle, classid: None };
-            let options = TcAttachOptions::Netlink(place);
-            (program.attach_with_options(interface, side, options)?, true)
+            let options = NlOptions { priority: PRIORITY, handle, classid: None };
+            (program.attach(interface, TcAttach::Netlink { parent: side.into(), options })?, true)
         }
     };
     // Dropping it would detach the filter, which must outlive us.
@@ -53,7 +52,7 @@ pub(crate) fn attach_clsact(
 }
 
 /// Removes our clsact filter, if there is one.
-pub(crate) fn detach_clsact((interface, side): (&str, TcAttachType), handle: TcHandle) {
-    let held = SchedClassifierLink::attached(interface, side, PRIORITY, handle, None);
+pub(crate) fn detach_clsact((interface, side): (u32, TcAttachType), handle: TcHandle) {
+    let held = SchedClassifierLink::attached(interface, side.into(), PRIORITY, handle, None);
     drop(held);
 }

@@ -10,7 +10,7 @@ use std::os::fd::BorrowedFd;
 use aya::Ebpf;
 use aya::maps::{MapData, ProgramArray};
 use aya::programs::links::{FdLink, PinnedLink};
-use aya::programs::tc::{SchedClassifierLink, TcAttachOptions, TcHandle};
+use aya::programs::tc::{SchedClassifierLink, TcAttach, TcHandle};
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
 use shoal_datapath::abi::{maps::STAGES, programs, tail_calls};
 use tracing::{debug, info};
@@ -22,7 +22,7 @@ use crate::bpf::pins::{Pins, split_pin_name};
 use crate::bpf::sys::{self, Offload};
 use crate::bpf_maps::maps;
 use crate::error::{Error, LoadError};
-use crate::host::loopback::LOOPBACK;
+use crate::host::loopback::{LOOPBACK, LOOPBACK_INDEX};
 use crate::host::net::Interface;
 use crate::options::{Options, TcMode, XdpMode};
 
@@ -169,7 +169,7 @@ impl Links {
         let new_guard = has_ipsec && self.put_tc(programs::IPSEC_TC, GUARD_TC, uplink)?;
         if !has_ipsec {
             self.hooks.pins.remove_link_on(GUARD_TC, uplink.index)?;
-            detach_clsact((&uplink.name, TcAttachType::Egress), self.hooks.handle);
+            detach_clsact((uplink.index, TcAttachType::Egress), self.hooks.handle);
         }
         let program = if uplink.is_l3 { programs::L3_TC } else { programs::INGRESS_TC };
         let new_tc = self.put_tc(program, UPLINK_TC, uplink)?;
@@ -209,7 +209,7 @@ impl LentProgram {
     pub(crate) fn put_on_loopback(self, netns: BorrowedFd<'_>) -> Result<(), Error> {
         let Self { name, mut program, hooks } = self;
         let attached = sys::in_netns(netns, || {
-            Ok(attach_clsact(&mut program, (LOOPBACK, side_of(name)), hooks.handle))
+            Ok(attach_clsact(&mut program, (LOOPBACK_INDEX, side_of(name)), hooks.handle))
         });
         let attached = attached.map_err(Error::io("enter the task's namespace"))?;
         let interface = LOOPBACK.to_owned();
@@ -245,11 +245,11 @@ impl TcHooks {
         };
         if let Some(new) = by_tcx {
             // A filter of an earlier start in the other mode would see each packet again.
-            detach_clsact((&interface.name, side), self.handle);
+            detach_clsact((interface.index, side), self.handle);
             self.tc = Some(Tc::Tcx);
             Ok(new)
         } else {
-            let new = attach_clsact(classifier, (&interface.name, side), self.handle)
+            let new = attach_clsact(classifier, (interface.index, side), self.handle)
                 .map_err(attach_failed)?;
             self.pins.remove_link_on(name, interface.index)?;
             self.tc = Some(Tc::Clsact);
@@ -280,10 +280,9 @@ impl TcHooks {
             }
             pins.remove_link_on(name, interface.index)?;
         }
-        let id = program.attach_with_options(
-            &interface.name,
-            side,
-            TcAttachOptions::TcxOrder(LinkOrder::first()),
+        let id = program.attach(
+            interface.index,
+            TcAttach::Tcx { attach_type: side, order: LinkOrder::first() },
         )?;
         let link: FdLink = program.take_link(id)?.try_into()?;
         link.pin(&pin)?;
@@ -323,7 +322,7 @@ fn classifier<'a>(
 /// Takes from an interface what no pin holds: our clsact filter, and what native XDP changed.
 pub(crate) fn release(pins: &Pins, interface: &Interface, handle: TcHandle) {
     for side in [TcAttachType::Ingress, TcAttachType::Egress] {
-        detach_clsact((&interface.name, side), handle);
+        detach_clsact((interface.index, side), handle);
     }
     offloads::restore(pins, interface, Offload::RxVlan);
     offloads::restore(pins, interface, Offload::Lro);

@@ -84,7 +84,7 @@ impl<'p> XdpRoot<'p> {
             }
             self.pins.remove_link_on(name, ifindex)?;
         }
-        let id = self.program.attach_to_if_index(ifindex, mode)?;
+        let id = self.program.attach(ifindex, mode)?;
         let link: FdLink = self.program.take_link(id)?.try_into()?;
         link.pin(&pin)?;
         Ok(true)

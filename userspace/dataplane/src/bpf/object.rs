@@ -5,6 +5,7 @@
 //! maps, and the next process of the same build takes them as they are.
 
 use std::collections::BTreeSet;
+use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 
@@ -78,7 +79,7 @@ fn open(pins: &Pins, options: &Options, compressed: &[u8]) -> Result<Ebpf, LoadE
     for name in maps::ALL {
         loader.map_pin_path(name, pins.maps().join(name));
     }
-    let processors = nr_cpus().unwrap_or(1);
+    let processors = nr_cpus().map_or(1, NonZero::get);
     let Sizes { sets, open, weak } = flow_sizes(pins, options);
     loader.map_max_entries(maps::FLOW_SETS, sets).map_max_entries(maps::FLOWS, open);
     let egress = flow_table::default_capacity().min(SNAT_MAX);
@@ -103,8 +104,8 @@ fn flow_sizes(pins: &Pins, options: &Options) -> Sizes {
 
 /// Before Linux 6.16, each CPU sets 128 entries of an LRU map aside: of a small one, none would be
 /// left for all.
-fn lru_entries(wanted: u32, processors: usize) -> u32 {
-    wanted.max(u32::try_from(processors).unwrap_or(u32::MAX).saturating_mul(512))
+fn lru_entries(wanted: u32, processors: u32) -> u32 {
+    wanted.max(processors.saturating_mul(512))
 }
 
 /// Makes the directory for this build's programs, and forgets those of others.
@@ -192,7 +193,7 @@ mod tests {
         for processors in [1, 32, 128, 1_024] {
             let max = lru_entries(FRAGMENTS_MAX, processors);
             assert!(max >= FRAGMENTS_MAX);
-            assert!(max as usize >= 4 * 128 * processors, "{processors} processors");
+            assert!(max >= 4 * 128 * processors, "{processors} processors");
         }
     }
 }

@@ -174,7 +174,7 @@ impl Addresses {
                 info!(address = %ip(&address), serves, "local IP address added");
             }
             if before != Some(flags) {
-                self.map.insert(address, flags, 0).map_err(failed(maps::ADDRESSES))?;
+                self.map.insert(&address, &flags, 0).map_err(failed(maps::ADDRESSES))?;
             }
         }
         for own in stale {
@@ -208,7 +208,7 @@ impl Addresses {
                 flags: *flags,
             };
             if held.get(index) != Some(&wanted) {
-                self.uplinks.insert(index, wanted, 0).map_err(failed(maps::UPLINKS))?;
+                self.uplinks.insert(index, &wanted, 0).map_err(failed(maps::UPLINKS))?;
             }
         }
         let mut gone = held.keys().filter(|index| !uplinks.contains_key(index));

@@ -22,7 +22,7 @@ impl EndpointCache {
         if self.get(index)?.tag == 0 {
             // The tag last, because a program may read a value that is half written.
             self.invalidate(index, copy)?;
-            self.0.set(index, copy, 0).map_err(failed(maps::ENDPOINT_CACHE))?;
+            self.0.set(index, &copy, 0).map_err(failed(maps::ENDPOINT_CACHE))?;
         }
         Ok(())
     }
@@ -54,7 +54,7 @@ impl EndpointCache {
     /// The endpoint stays, for programs that have just compared the tag.
     fn invalidate(&mut self, index: u32, copy: CachedEndpoint) -> Result<(), Error> {
         self.0
-            .set(index, CachedEndpoint { tag: 0, ..copy }, 0)
+            .set(index, &CachedEndpoint { tag: 0, ..copy }, 0)
             .map_err(failed(maps::ENDPOINT_CACHE))
     }
 }

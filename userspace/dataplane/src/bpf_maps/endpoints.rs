@@ -47,7 +47,7 @@ impl EndpointTables {
     pub(crate) fn put_endpoint(&mut self, mac: Mac, endpoint: Endpoint) -> Result<(), Error> {
         let key = endpoint_key(mac);
         self.endpoint_cache.remove(mac)?;
-        self.endpoints.insert(key, endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
+        self.endpoints.insert(&key, &endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
         self.endpoint_cache.add(mac, endpoint)
     }
 
@@ -68,9 +68,9 @@ impl EndpointTables {
             return Ok(());
         }
         let cpus = nr_cpus().map_err(|(_, error)| io_failed(maps::CONNECTIONS)(error))?;
-        let zeros = PerCpuValues::try_from(vec![Connections::default(); cpus]);
+        let zeros = PerCpuValues::try_from(vec![Connections::default(); cpus.get() as usize]);
         let zeros = zeros.map_err(io_failed(maps::CONNECTIONS))?;
-        self.connections.insert(task, zeros, 0).map_err(failed(maps::CONNECTIONS))
+        self.connections.insert(&task, zeros, 0).map_err(failed(maps::CONNECTIONS))
     }
 
     pub(crate) fn drop_endpoint(&mut self, mac: Mac) -> Result<(), Error> {
@@ -131,7 +131,7 @@ impl EndpointTables {
         let mut adopted = 0;
         for (key, endpoint) in old.iter().filter_map(Result::ok) {
             if right(&endpoint) && self.endpoints.get(&key, 0).is_err() {
-                self.endpoints.insert(key, endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
+                self.endpoints.insert(&key, &endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
                 adopted += 1;
             }
         }

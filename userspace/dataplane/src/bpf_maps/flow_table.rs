@@ -107,7 +107,7 @@ impl FlowTable {
         // In two steps, because a program may read a value that is half written.
         [shape, FlowShape { sets, ..shape }]
             .into_iter()
-            .try_for_each(|shape| self.shape.set(0, shape, 0).map_err(failed(maps::FLOW_SHAPE)))
+            .try_for_each(|shape| self.shape.set(0, &shape, 0).map_err(failed(maps::FLOW_SHAPE)))
     }
 
     /// Looks a flow up without renewing it.

@@ -42,9 +42,10 @@ impl Forwarders {
         let first = Forwarder { traffic: held.unwrap_or_default().traffic, ..new };
         if held != Some(first) {
             let cpus = nr_cpus().map_err(|(_, error)| io_failed(maps::FORWARDERS)(error))?;
-            let values = Vec::from_iter((0..cpus).map(|cpu| if cpu == 0 { first } else { new }));
+            let values =
+                Vec::from_iter((0..cpus.get()).map(|cpu| if cpu == 0 { first } else { new }));
             let values = PerCpuValues::try_from(values).map_err(io_failed(maps::FORWARDERS))?;
-            self.0.insert(task, values, 0).map_err(failed(maps::FORWARDERS))?;
+            self.0.insert(&task, values, 0).map_err(failed(maps::FORWARDERS))?;
         }
         Ok(held.is_none())
     }

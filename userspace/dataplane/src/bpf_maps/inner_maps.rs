@@ -93,7 +93,7 @@ impl Backends {
 
     pub(crate) fn put(&mut self, number: u32, backend: Backend) -> Result<(), Error> {
         let page = self.page(number / BACKENDS_PAGE)?;
-        page.set(number % BACKENDS_PAGE, backend, 0).map_err(failed(maps::BACKENDS))
+        page.set(number % BACKENDS_PAGE, &backend, 0).map_err(failed(maps::BACKENDS))
     }
 
     /// A page, which is created if need be.
@@ -253,7 +253,7 @@ impl<K: Pod + Default, V: Pod + Default> GrowingHash<K, V> {
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) -> Result<(), Error> {
-        match self.0.inner.get_mut(&0).map(|map| map.insert(key, value, 0)) {
+        match self.0.inner.get_mut(&0).map(|map| map.insert(&key, &value, 0)) {
             None => {}
             Some(Err(MapError::SyscallError(it)))
                 if it.io_error.raw_os_error() == Some(libc::E2BIG) => {}
@@ -270,7 +270,7 @@ impl<K: Pod + Default, V: Pod + Default> GrowingHash<K, V> {
         let capacity = u32::try_from(4 * entries.len()).unwrap_or(u32::MAX).max(GROWING_MIN);
         let mut larger = HashMap::<_, K, V>::create(capacity, NO_PREALLOC).map_err(&failed)?;
         for (key, value) in entries {
-            larger.insert(key, value, 0).map_err(&failed)?;
+            larger.insert(&key, &value, 0).map_err(&failed)?;
         }
         self.0.put(0, larger.map())
     }

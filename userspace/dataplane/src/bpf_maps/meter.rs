@@ -267,7 +267,7 @@ impl FlowLog {
         }
         let state = self.state.get(&0, 0).map_err(failed(maps::FLOW_LOG_STATE))?;
         let until = if wanted.is_empty() { 0 } else { uptime_seconds() + LEASE };
-        self.state.set(0, FlowLogState { until, ..state }, 0).map_err(failed(maps::FLOW_LOG_STATE))
+        self.state.set(0, &FlowLogState { until, ..state }, 0).map_err(failed(maps::FLOW_LOG_STATE))
     }
 }
 

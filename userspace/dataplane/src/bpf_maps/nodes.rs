@@ -117,15 +117,15 @@ impl Nodes {
         let hinted = self.wanted.values().map(|address| (node_hint(address), right[address]));
         for (place, number) in hinted.collect::<BTreeMap<_, _>>() {
             if self.hints.get(&place, 0).ok() != Some(number) {
-                self.hints.set(place, number, 0).map_err(failed(maps::NODE_HINTS))?;
+                self.hints.set(place, &number, 0).map_err(failed(maps::NODE_HINTS))?;
             }
         }
         Ok(())
     }
 
     fn put_number(&mut self, address: Address, number: u32) -> Result<(), Error> {
-        self.numbers.insert(address, number, 0).map_err(failed(maps::NODE_NUMBERS))?;
-        self.hints.set(node_hint(&address), number, 0).map_err(failed(maps::NODE_HINTS))
+        self.numbers.insert(&address, &number, 0).map_err(failed(maps::NODE_NUMBERS))?;
+        self.hints.set(node_hint(&address), &number, 0).map_err(failed(maps::NODE_HINTS))
     }
 
     pub(crate) fn put(&mut self, number: u16, address: Address) -> Result<(), Error> {
@@ -140,7 +140,7 @@ impl Nodes {
 
     pub(crate) fn remove(&mut self, number: u16) -> Result<(), Error> {
         let before = self.wanted.remove(&number);
-        self.map.set(number.into(), Node::default(), 0).map_err(failed(maps::NODES))?;
+        self.map.set(number.into(), &Node::default(), 0).map_err(failed(maps::NODES))?;
         self.forget_number(before, number)
     }
 
@@ -148,7 +148,7 @@ impl Nodes {
     fn forget_macs(&mut self, number: u16) -> Result<(), Error> {
         let first = u32::from(number) * OTHER_MAC_WAYS;
         (first..first + OTHER_MAC_WAYS)
-            .try_for_each(|index| self.other_macs.set(index, [0; 2], 0))
+            .try_for_each(|index| self.other_macs.set(index, &[0; 2], 0))
             .map_err(failed(maps::OTHER_MACS))
     }
 
@@ -171,7 +171,7 @@ impl Nodes {
         let flags = if is_allowed { ANY_WAY } else { 0 };
         let inner_mtu = if ip.is_ipv4() { 0 } else { mtu.saturating_sub(OVERHEAD_IPV6) };
         let node = Node { address, next_hop, source, ifindex, mtu, inner_mtu, flags, number };
-        self.map.set(number.into(), node, 0).map_err(failed(maps::NODES))
+        self.map.set(number.into(), &node, 0).map_err(failed(maps::NODES))
     }
 
     /// Takes what was found out and writes the entries that change by it.

@@ -82,7 +82,7 @@ impl HostPorts {
         };
         for entry in changed {
             let marks = wanted.get(&entry).copied().unwrap_or_default();
-            self.map.set(entry, marks, 0).map_err(failed(maps::PORT_MARKS))?;
+            self.map.set(entry, &marks, 0).map_err(failed(maps::PORT_MARKS))?;
         }
         self.held = Some(wanted);
         Ok(())

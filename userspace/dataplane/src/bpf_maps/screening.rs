@@ -34,7 +34,7 @@ impl Trie {
     }
 
     pub(crate) fn add(&mut self, (bits, client): Prefix) -> Result<(), Error> {
-        self.map.insert(&Key::new(bits, client), 1, 0).map_err(failed(self.name))
+        self.map.insert(&Key::new(bits, client), &1, 0).map_err(failed(self.name))
     }
 
     pub(crate) fn remove(&mut self, (bits, client): Prefix) -> Result<(), Error> {
@@ -63,7 +63,7 @@ impl Screening {
     pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
         let mut cells: Array<MapData, u64> = take(ebpf, maps::RATE_CELLS)?;
         if cells.get(&RATE_SEED, 0).map_err(failed(maps::RATE_CELLS))? == 0 {
-            cells.set(RATE_SEED, rand::random::<u64>(), 0).map_err(failed(maps::RATE_CELLS))?;
+            cells.set(RATE_SEED, &rand::random::<u64>(), 0).map_err(failed(maps::RATE_CELLS))?;
         }
         let mut screening = Self {
             allowed: Trie::take(ebpf, maps::ALLOWED)?,
@@ -132,7 +132,7 @@ impl Screening {
     pub(crate) fn put_limit(&mut self, service: u16, limit: Option<Limit>) -> Result<(), Error> {
         match limit {
             Some(limit) => {
-                self.limits.insert(u32::from(service), limit, 0).map_err(failed(maps::LIMITS))
+                self.limits.insert(&u32::from(service), &limit, 0).map_err(failed(maps::LIMITS))
             }
             None => remove(&mut self.limits, &service.into(), maps::LIMITS),
         }
@@ -145,7 +145,7 @@ impl Screening {
         frontend: Option<Frontend>,
     ) -> Result<(), Error> {
         match frontend {
-            Some(frontend) => self.bound.insert(key, frontend, 0).map_err(failed(maps::BOUND)),
+            Some(frontend) => self.bound.insert(&key, &frontend, 0).map_err(failed(maps::BOUND)),
             None => remove(&mut self.bound, &key, maps::BOUND),
         }
     }

@@ -73,7 +73,7 @@ impl Settings {
         if wanted == held {
             return Ok(());
         }
-        map.set(0, wanted, 0).map_err(failed(maps::CONFIG))
+        map.set(0, &wanted, 0).map_err(failed(maps::CONFIG))
     }
 }
 
@@ -176,7 +176,7 @@ impl Tables {
         if (1..BACKENDS_MAX).contains(&frontend.backend) {
             self.services.provide(frontend.service)?;
         }
-        self.frontends.set(key, frontend, 0).map_err(failed(maps::FRONTENDS))
+        self.frontends.set(key, &frontend, 0).map_err(failed(maps::FRONTENDS))
     }
 
     pub(crate) fn put_backend(&mut self, number: u32, backend: Backend) -> Result<(), Error> {
@@ -192,7 +192,7 @@ impl Tables {
             self.services.provide(service)?;
             self.search_pins.provide()?;
             // Sessions that this ring moves must not pay for the searches after the last change.
-            let renewed = self.search_budgets.set(Purpose::Session.budget(service), 0, 0);
+            let renewed = self.search_budgets.set(Purpose::Session.budget(service), &0, 0);
             renewed.map_err(failed(maps::SEARCH_BUDGETS))?;
         }
         let (small, big): (Vec<_>, Vec<_>) =

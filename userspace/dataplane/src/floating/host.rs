@@ -25,11 +25,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
 use crate::host::interfaces::HostNetwork;
+use crate::host::loopback::LOOPBACK_INDEX;
 use crate::host::net::{FLOATING_METRIC, Interface, Net, errno, failed};
 use crate::host::routes::lookup;
 
-/// Index of the loopback, in every namespace.
-const LOOPBACK: u32 = 1;
 /// The longest wait for a new address's local route. After it, the next standby would take the IP.
 const LOCAL_ROUTE_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -66,7 +65,8 @@ impl HostView {
             let subnets = subnets.map(|(_, subnet)| *subnet).collect();
             Some(Link { index: it.index, name: it.name.clone(), mac: it.mac?, subnets })
         };
-        let uplinks = uplinks.filter(|it| it.has_carrier && !it.is_l3 && it.index != LOOPBACK);
+        let uplinks =
+            uplinks.filter(|it| it.has_carrier && !it.is_l3 && it.index != LOOPBACK_INDEX);
         Self {
             links: uplinks.filter_map(link).collect(),
             vxlan: vxlan.map(|it| it.index),
@@ -79,7 +79,7 @@ impl HostView {
     /// The interface for an IP that is announced by a route. Linux puts IPv6 blackhole routes on
     /// the loopback, and FRR 10 never withdraws a route on the interface that has its address.
     pub(super) fn home_of(&self, ip: IpAddr) -> u32 {
-        self.vxlan.filter(|_| ip.is_ipv6()).unwrap_or(LOOPBACK)
+        self.vxlan.filter(|_| ip.is_ipv6()).unwrap_or(LOOPBACK_INDEX)
     }
 
     /// The link of an IP.
@@ -119,7 +119,7 @@ pub(super) async fn add_ip(net: &Net, (index, ip): (u32, IpAddr)) -> Result<(), 
         let mut deprecated = CacheInfo::default();
         deprecated.ifa_valid = u32::MAX;
         message.attributes.push(AddressAttribute::CacheInfo(deprecated));
-    } else if index == LOOPBACK {
+    } else if index == LOOPBACK_INDEX {
         message.header.scope = AddressScope::Host;
     }
     message.attributes.retain(|it| !matches!(it, AddressAttribute::Broadcast(_)));
@@ -244,7 +244,7 @@ mod tests {
         shoal_tests::needs_root!();
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         let (net, ip) = (Net::open().unwrap(), "fd88::80".parse().unwrap());
-        net.set_up(LOOPBACK).await.unwrap();
+        net.set_up(LOOPBACK_INDEX).await.unwrap();
         let has_timed_out = async || {
             let began = Instant::now();
             await_local(&net, &[ip]).await;
@@ -253,13 +253,13 @@ mod tests {
         assert!(has_timed_out().await);
         let mut in_time = 0;
         for _ in 0..100 {
-            add_ip(&net, (LOOPBACK, ip)).await.unwrap();
+            add_ip(&net, (LOOPBACK_INDEX, ip)).await.unwrap();
             if !has_timed_out().await {
                 in_time += 1;
                 let routes = std::fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap();
                 assert!(routes.contains("fd880000000000000000000000000080"), "{routes}");
             }
-            remove_ip(&net, (LOOPBACK, ip)).await.unwrap();
+            remove_ip(&net, (LOOPBACK_INDEX, ip)).await.unwrap();
         }
         assert!(in_time > 0);
     }

@@ -101,7 +101,7 @@ fn rss(
 /// The first of what sees an interface's packets before our program. All tcx programs run before
 /// all filters.
 async fn filter_in_front(interface: &Interface) -> Option<String> {
-    let attached = SchedClassifier::query_tcx(&interface.name, TcAttachType::Ingress);
+    let attached = SchedClassifier::query_tcx(interface.index, TcAttachType::Ingress);
     if let Some(first) = attached.as_ref().ok().and_then(|(_, programs)| programs.first()) {
         let name = first.name_as_str().unwrap_or_default();
         let is_ours = [programs::INGRESS_TC, programs::L3_TC].contains(&name);

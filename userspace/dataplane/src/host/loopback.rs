@@ -17,6 +17,8 @@ use crate::host::net::{Interface, Net};
 
 /// Its name in every network namespace.
 pub(crate) const LOOPBACK: &str = "lo";
+/// Its index, in every network namespace.
+pub(crate) const LOOPBACK_INDEX: u32 = 1;
 
 /// Let in what has the host's own address as its source, and what has the loopback's.
 const SETTINGS: [&str; 2] = ["accept_local", "route_localnet"];

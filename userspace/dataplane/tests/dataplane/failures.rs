@@ -162,7 +162,7 @@ fn the_tunnel_is_never_up_without_its_program() {
                     });
                     // Gone between the two looks: nothing was missing.
                     if up
-                        && SchedClassifier::query_tcx("shoal-vx", TcAttachType::Ingress)
+                        && SchedClassifier::query_tcx(c"shoal-vx", TcAttachType::Ingress)
                             .is_ok_and(|(_, programs)| programs.is_empty())
                     {
                         bare += 1;

@@ -42,7 +42,7 @@ impl Full {
         for client_port in 0..u16::try_from(OPEN_OVERFLOW_MIN).unwrap() {
             let (client, protocol) = ([VANISHED; 16], TCP.into());
             let key = FlowKey { client, client_port, protocol, ..FlowKey::default() };
-            let _ = overflow.insert(key, Flow::default(), 0);
+            let _ = overflow.insert(&key, &Flow::default(), 0);
         }
         assert_eq!(overflow.keys().count(), OPEN_OVERFLOW_MIN as usize);
         full
@@ -144,7 +144,7 @@ fn an_upgrade_copies_the_connections_in_the_overflow_map_of_release_0_3_0() {
     let pins = full.cluster.hosts[0].pin_dir().to_owned();
     let mut config = array::<Config>(&pins, maps::CONFIG);
     let held = config.get(&0, 0).unwrap();
-    config.set(0, Config { abi: held.abi - 1, ..held }, 0).unwrap();
+    config.set(0, &Config { abi: held.abi - 1, ..held }, 0).unwrap();
     std::fs::rename(pins.join("maps").join(maps::FLOWS), pins.join("maps/FLOWS")).unwrap();
     full.restart();
     assert_eq!(full.overflow().keys().count(), OPEN_OVERFLOW_MIN as usize);

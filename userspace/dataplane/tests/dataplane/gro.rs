@@ -32,7 +32,7 @@ fn offloads(ns: &Netns, settings: &str) {
 /// balancer.
 fn receives_as_cards(ns: &Netns) {
     let (sys, links) = (tempfile::tempdir().unwrap(), veths(ns));
-    let processors = if nr_cpus().unwrap() > 1 { "3" } else { "1" };
+    let processors = if nr_cpus().unwrap().get() > 1 { "3" } else { "1" };
     ns.run(|| {
         // Of this thread alone, and gone with it.
         unshare(CloneFlags::CLONE_NEWNS).unwrap();

@@ -23,7 +23,7 @@ fn require_esp(cluster: &Cluster, selector: &str) {
 fn await_guard(cluster: &Cluster, is_wanted: bool) {
     let ns = &cluster.hosts[0].ns;
     let has_it = || {
-        let links = ns.run(|| SchedClassifier::query_tcx("eth0", TcAttachType::Egress));
+        let links = ns.run(|| SchedClassifier::query_tcx(c"eth0", TcAttachType::Egress));
         links.is_ok_and(|(_, programs)| !programs.is_empty())
             || ns.sh("tc filter show dev eth0 egress").contains("ipsec_tc")
     };

@@ -85,7 +85,7 @@ fn a_restart_changes_nothing_that_was_right() {
     host.ns.block_on(|| async {
         let mut first = load(&host.options).await;
         first.apply(&plan).await.unwrap();
-        flows().insert(flow, Flow { frontend_port: 1, ..Flow::default() }, 0).unwrap();
+        flows().insert(&flow, &Flow { frontend_port: 1, ..Flow::default() }, 0).unwrap();
         let links = names(&host.pin_dir().join("links"));
         let before = programs_on("eth0");
         assert_eq!(before.len(), 1);
@@ -151,20 +151,20 @@ fn drift_is_found_and_repaired() {
         let mut allowed: LpmTrie<_, Client, u32> =
             pinned(host.pin_dir(), maps::ALLOWED).try_into().unwrap();
         allowed.remove(&Key::new(Client::BITS - 24, client)).unwrap();
-        allowed.insert(&Key::new(Client::BITS, client), 1, 0).unwrap();
+        allowed.insert(&Key::new(Client::BITS, client), &1, 0).unwrap();
         assert_eq!(dataplane.resync().await.unwrap(), 2);
         let mut backends: Array<_, Backend> = array(host.pin_dir(), "BACKENDS_0");
-        backends.set(7, Backend::default(), 0).unwrap();
+        backends.set(7, &Backend::default(), 0).unwrap();
         let mut frontends: Array<_, Frontend> = array(host.pin_dir(), maps::FRONTENDS);
         let (port, frontend) = plan.frontends.first_key_value().unwrap();
-        frontends.set(*port, Frontend::default(), 0).unwrap();
-        frontends.set(99, *frontend, 0).unwrap();
-        backends.set(99, Backend { node: 1, ..Backend::default() }, 0).unwrap();
+        frontends.set(*port, &Frontend::default(), 0).unwrap();
+        frontends.set(99, frontend, 0).unwrap();
+        backends.set(99, &Backend { node: 1, ..Backend::default() }, 0).unwrap();
         let mut numbers: HashMap<_, Address, u32> =
             pinned(host.pin_dir(), maps::NODE_NUMBERS).try_into().unwrap();
-        numbers.insert([9; 16], 9, 0).unwrap();
+        numbers.insert(&[9; 16], &9, 0).unwrap();
         let mut hints: Array<_, u32> = array(host.pin_dir(), maps::NODE_HINTS);
-        hints.set(2, 9, 0).unwrap();
+        hints.set(2, &9, 0).unwrap();
         assert!(dataplane.resync().await.unwrap() > 0);
         assert_eq!(backends.get(&7, 0).unwrap(), plan.backends[&7]);
         assert_eq!(frontends.get(port, 0).unwrap(), *frontend);
@@ -192,7 +192,7 @@ fn node_numbers_are_repaired_when_stale_entries_fill_their_map() {
         let right: BTreeMap<_, _> = numbers.iter().map(Result::unwrap).collect();
         right.keys().for_each(|address| numbers.remove(address).unwrap());
         for number in 0..NODES_MAX {
-            numbers.insert(u128::from(number).to_le_bytes(), number, 0).unwrap();
+            numbers.insert(&u128::from(number).to_le_bytes(), &number, 0).unwrap();
         }
         for _ in 0..=WHOLE_EVERY {
             dataplane.resync().await.unwrap();
@@ -315,7 +315,7 @@ fn maps_of_another_release_forward_until_the_first_plan() {
         drop(first);
         let mut config: Array<_, Config> = array(host.pin_dir(), maps::CONFIG);
         let old = config.get(&0, 0).unwrap();
-        config.set(0, Config { abi: old.abi + 1, ..old }, 0).unwrap();
+        config.set(0, &Config { abi: old.abi + 1, ..old }, 0).unwrap();
         let (forwarding, answering) = (programs_on("eth0"), programs_on("shvtask7"));
         let flows = || {
             let all = [
@@ -499,7 +499,7 @@ fn the_mesh_s_own_port_is_never_published() {
 
         // One that an earlier release has put there goes.
         let mut frontends: Array<_, Frontend> = array(host.pin_dir(), maps::FRONTENDS);
-        frontends.set(own, frontend, 0).unwrap();
+        frontends.set(own, &frontend, 0).unwrap();
         drop(dataplane);
         let mut dataplane = load(&host.options).await;
         assert_eq!(dataplane.apply(&wanted).await.unwrap(), 1);

@@ -278,7 +278,7 @@ fn the_overflowed_flows_of_an_ended_task_are_forgotten_and_no_others() {
             let task = address_bytes(link.address);
             for client_port in 0..EACH {
                 let key = FlowKey { client_port, task, protocol: 6, ..FlowKey::default() };
-                flows.insert(key, Flow::default(), 0).unwrap();
+                flows.insert(&key, &Flow::default(), 0).unwrap();
             }
         }
         let each = usize::from(EACH);

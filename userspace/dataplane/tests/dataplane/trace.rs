@@ -43,7 +43,7 @@ impl Ear {
 /// Whether the program at a host's uplink tells what it does.
 fn is_traced(host: &Host) -> bool {
     let (_, programs) =
-        host.ns.run(|| SchedClassifier::query_tcx("eth0", TcAttachType::Ingress).unwrap());
+        host.ns.run(|| SchedClassifier::query_tcx(c"eth0", TcAttachType::Ingress).unwrap());
     let used: Vec<u32> =
         programs.iter().filter_map(|program| program.map_ids().unwrap()).flatten().collect();
     let events = |map: &aya::maps::MapInfo| map.name_as_str() == Some("TRACE_EVENTS");

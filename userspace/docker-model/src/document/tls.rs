@@ -72,10 +72,11 @@ fn info(pem: &str) -> Value {
 fn read(pem: &str) -> Option<Value> {
     let (_, rest) = pem.split_once("-----BEGIN CERTIFICATE-----")?;
     let text: String = rest.split_once("-----END")?.0.split_whitespace().collect();
-    let root = Certificate::from_der(&STANDARD.decode(text).ok()?).ok()?.tbs_certificate;
+    let root = Certificate::from_der(&STANDARD.decode(text).ok()?).ok()?;
+    let root = root.tbs_certificate();
     Some(json!({
         "TrustRoot": pem,
-        "CertIssuerSubject": STANDARD.encode(root.subject.to_der().ok()?),
-        "CertIssuerPublicKey": STANDARD.encode(root.subject_public_key_info.to_der().ok()?),
+        "CertIssuerSubject": STANDARD.encode(root.subject().to_der().ok()?),
+        "CertIssuerPublicKey": STANDARD.encode(root.subject_public_key_info().to_der().ok()?),
     }))
 }

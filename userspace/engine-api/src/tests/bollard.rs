@@ -37,6 +37,7 @@ async fn bollard_reads_and_writes() {
     tokio::spawn(crate::serve(listener, fake.services(), None, enter()));
     let path = path.display().to_string();
     let docker = Docker::connect_with_unix(&path, 20, API_DEFAULT_VERSION).unwrap();
+    let docker = docker.negotiate_version().await.unwrap();
 
     assert_eq!(docker.ping().await.unwrap(), "OK");
     assert_eq!(docker.version().await.unwrap().api_version.unwrap(), "1.56");

@@ -91,7 +91,7 @@ impl Registries {
 /// * `directory` - the registry's certificates, if it has any there.
 fn client(directory: &Path, any_certificate: bool) -> Result<Client, RegistryError> {
     // The first caller of the process sets it; all of them want the same one.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = trust::provider().install_default();
     let unreadable = |reason: String| {
         RegistryError::Refused(format!(
             "cannot use the certificates in {}: {reason}",

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
@@ -34,7 +34,7 @@ pub(super) fn config(
     };
     let own: Vec<Vec<_>> =
         authorities.iter().map(|pem| certificates(pem)).collect::<Result<_, _>>()?;
-    let (own, provider) = (own.concat(), Arc::new(default_provider()));
+    let (own, provider) = (own.concat(), Arc::new(provider()));
     let usual = Verifier::new_with_extra_roots(own.iter().cloned(), Arc::clone(&provider));
     let usual = usual.map_err(|error| error.to_string())?;
     let config = ClientConfig::builder_with_provider(provider)
@@ -46,6 +46,11 @@ pub(super) fn config(
     let key =
         PrivateKeyDer::from_pem_slice(identity.as_bytes()).map_err(|error| error.to_string())?;
     config.with_client_auth_cert(certificates(identity)?, key).map_err(|error| error.to_string())
+}
+
+#[expect(deprecated, reason = "the other provider, aws-lc, is a much larger C build")]
+pub(super) fn provider() -> CryptoProvider {
+    ring::default_provider()
 }
 
 #[derive(Debug)]

@@ -1,6 +1,5 @@
 //! The store over crashes, and what it keeps.
 
-use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 
 use shoal_tests::images::{Layer, digest};

@@ -160,7 +160,9 @@ pub fn version_of(entry: &Entry) -> u32 {
 
 fn encode_as<T: Serialize>(version: u32, value: &T) -> io::Result<Vec<u8>> {
     let version = u8::try_from(version).map_err(io::Error::other)?;
-    postcard::to_extend(value, vec![version]).map_err(io::Error::other)
+    let mut bytes = vec![version];
+    postcard::to_extend(value, &mut bytes).map_err(io::Error::other)?;
+    Ok(bytes)
 }
 
 /// Decodes what [`encode`] wrote.
@@ -178,7 +180,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 /// # Errors
 /// The value cannot be encoded.
 pub fn to_message<T: Serialize>(value: &T) -> io::Result<RaftMessage> {
-    let payload = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let payload = postcard::to_vec(value).map_err(io::Error::other)?;
     Ok(RaftMessage { version: ENCODING, payload, ..RaftMessage::default() })
 }
 

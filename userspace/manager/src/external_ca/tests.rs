@@ -75,7 +75,7 @@ async fn serves(cluster: &Cluster, answer: impl Into<Option<Vec<u8>>>) -> String
         pem::certificates(text).unwrap().into_iter().map(CertificateDer::from).collect::<Vec<_>>()
     };
     roots.add(ders(&cluster.root.cert_pem()).remove(0)).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::clone(&shoal_transport::PROVIDER);
     let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.to_pkcs8_der().to_vec()));
     let config = rustls::ServerConfig::builder_with_provider(provider)

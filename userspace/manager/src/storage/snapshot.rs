@@ -53,7 +53,7 @@ pub struct OtherVersion {
 /// # Errors
 /// The head cannot be encoded.
 pub fn encode(meta: &SnapshotMeta, store: &Store) -> io::Result<Vec<u8>> {
-    let head = postcard::to_stdvec(meta).map_err(io::Error::other)?;
+    let head = postcard::to_vec(meta).map_err(io::Error::other)?;
     let head_length = u32::try_from(head.len()).map_err(io::Error::other)?;
     let required_level = store.required_level();
     let mut bytes = MAGIC.to_vec();

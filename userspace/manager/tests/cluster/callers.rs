@@ -225,7 +225,7 @@ fn vote_for(raft_id: u64, to: &Host) -> RaftMessage {
     let request = (((1_000_u64, Some(raft_id)), false), None::<()>, true);
     RaftMessage {
         version: 1,
-        payload: postcard::to_allocvec(&request).unwrap(),
+        payload: postcard::to_vec(&request).unwrap(),
         to: to.manager().raft_id(),
         cluster_id: to.manager().cluster_id().unwrap(),
         ..RaftMessage::default()

@@ -75,9 +75,9 @@ async fn one_manager_of_three_goes_on_alone_and_more_join_it() {
     let cluster_id = cluster.hosts[0].manager().cluster_id();
     let tokens = cluster.hosts[0].tokens().await;
     let place = cluster.follower().await;
-    for other in 0..3 {
+    for (other, host) in cluster.hosts.iter_mut().enumerate() {
         if other != place {
-            cluster.hosts[other].kill();
+            host.kill();
         }
     }
     // It cannot write, but it can be backed up, and it can be made to go on.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use shoal_api::text;
-use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
@@ -35,7 +34,7 @@ pub fn config(dir: &Path) -> anyhow::Result<ServerConfig> {
     }
     let key = PrivateKeyDer::from_pem_slice(read("key.pem")?.as_bytes());
     let key = key.with_context(|| format!("cannot read {}/key.pem", dir.display()))?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::clone(&shoal_transport::PROVIDER);
     let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
     let config =
         ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();

@@ -156,7 +156,7 @@ fn certify(dir: &Path, name: &str) -> (std::path::PathBuf, std::path::PathBuf) {
 fn a_tls_receiver_is_verified_and_shown_the_nodes_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let (server, client) = (certify(dir.path(), "server"), certify(dir.path(), "client"));
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = super::tls::provider();
     let mut clients = RootCertStore::empty();
     clients.add(CertificateDer::from_pem_file(&client.0).unwrap()).unwrap();
     let clients = WebPkiClientVerifier::builder_with_provider(clients.into(), provider.clone());

@@ -35,7 +35,7 @@ impl Tls {
     /// # Errors
     /// One is missing or has other contents.
     pub fn client(&self) -> io::Result<ClientConfig> {
-        let provider = Arc::new(crypto::ring::default_provider());
+        let provider = provider();
         let verifier: Arc<dyn ServerCertVerifier> = if self.skip_verify {
             Arc::new(AnyServer(provider.signature_verification_algorithms))
         } else if let Some(path) = &self.authorities {
@@ -58,6 +58,11 @@ impl Tls {
         let config = config.with_client_auth_cert(certificates(chain)?, key);
         config.map_err(|error| unusable(chain, error))
     }
+}
+
+#[expect(deprecated, reason = "the other provider, aws-lc, is a much larger C build")]
+pub(super) fn provider() -> Arc<crypto::CryptoProvider> {
+    Arc::new(crypto::ring::default_provider())
 }
 
 fn certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {

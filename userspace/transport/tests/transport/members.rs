@@ -91,7 +91,7 @@ async fn a_certificate_of_another_cluster_under_the_same_root_is_refused() {
 async fn alert_for(addr: &str, chain_pem: &str) -> String {
     let chain: Result<_, _> = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect();
     let der = PrivatePkcs8KeyDer::from(key(2).to_pkcs8_der().to_vec());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::clone(&shoal_transport::PROVIDER);
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

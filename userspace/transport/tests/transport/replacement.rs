@@ -231,7 +231,7 @@ async fn every_handshake_is_a_full_one() {
     let server = Server::start(cluster.manager()).await;
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(cluster.roots_pem().as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::clone(&shoal_transport::PROVIDER);
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()

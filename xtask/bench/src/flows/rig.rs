@@ -1,6 +1,7 @@
 //! The nodes that `bench flows` compares, each with a sender before it and sinks behind it.
 
 use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::Path;
@@ -255,7 +256,9 @@ impl Rig {
         }
         let attached = netns::inside(netns, || {
             anyhow::Ok(
-                kernel::xdp(programs, program)?.attach(interface, XdpMode::Driver).map(drop)?,
+                kernel::xdp(programs, program)?
+                    .attach(&CString::new(interface)?, XdpMode::Driver)
+                    .map(drop)?,
             )
         });
         attached?.with_context(|| format!("cannot attach {program} to {interface}"))

@@ -155,7 +155,7 @@ fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
                 keeps_place,
                 host_ports: host_ports.copied().collect(),
                 vni: attachment.vni,
-                names: Some(names).filter(|_| !ingress),
+                names: (!ingress).then_some(names),
             };
             backends.insert(backend.number, backend);
         }

@@ -18,16 +18,15 @@ use bollard::models::{
     ImageInspect,
 };
 use bollard::query_parameters::{
-    CreateContainerOptions, CreateImageOptions, KillContainerOptions, ListContainersOptions,
-    LogsOptions, RemoveContainerOptions, StartContainerOptions, WaitContainerOptions,
+    CreateContainerOptions, CreateImageOptions, InspectImageOptions, KillContainerOptions,
+    ListContainersOptions, LogsOptions, RemoveContainerOptions, StartContainerOptions,
+    WaitContainerOptions,
 };
-use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker as Client};
+use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker as Client};
 use futures::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
 use shoal_images::Login;
 use tokio::time::{Instant, sleep};
-use tonic::codegen::http::Uri;
-use tonic::codegen::http::uri::PathAndQuery;
 
 use crate::backoff::Backoff;
 use crate::executor::{ExecutorError, Ran};
@@ -138,10 +137,9 @@ impl Engine {
 
     /// A client for one call. It keeps no connection, and an engine may have been exchanged since
     /// the last one.
-    fn any_version(&self) -> Result<Client, EngineError> {
+    fn connect(&self, version: &ClientVersion) -> Result<Client, EngineError> {
         let path = self.socket.to_string_lossy();
-        Client::connect_with_unix(&path, TIMEOUT_S, API_DEFAULT_VERSION)
-            .map_err(|error| self.error(error))
+        Client::connect_with_unix(&path, TIMEOUT_S, version).map_err(|error| self.error(error))
     }
 
     /// The same, by the newest version that both sides know: answers to none at all may change
@@ -152,11 +150,9 @@ impl Engine {
             Some(api) => api,
             None => self.version().await?.1,
         };
-        let spoken = api.min(SPOKEN);
-        let client = self.any_version()?;
-        Ok(client.with_request_modifier(move |request| {
-            with_version(with_readable_login(request), spoken)
-        }))
+        let (major, minor) = api.min(SPOKEN);
+        let spoken = ClientVersion { major_version: major as usize, minor_version: minor as usize };
+        Ok(self.connect(&spoken)?.with_request_modifier(with_readable_login))
     }
 
     pub(super) fn error(&self, error: Error) -> EngineError {
@@ -184,7 +180,9 @@ impl Engine {
 
     /// Its release, and the version of its API: `("20.10.24", (1, 41))`.
     pub(super) async fn version(&self) -> Result<(String, (u32, u32)), EngineError> {
-        let found = self.any_version()?.version().await.map_err(|error| self.error(error))?;
+        let client = self.connect(API_DEFAULT_VERSION)?;
+        let found = async { client.negotiate_version().await?.version().await };
+        let found = found.await.map_err(|error| self.error(error))?;
         let api = found.api_version.unwrap_or_default();
         let (major, minor) = api.split_once('.').unwrap_or_default();
         let api = (major.parse().unwrap_or_default(), minor.parse().unwrap_or_default());
@@ -280,7 +278,7 @@ impl Engine {
     /// Starts a container; one that runs already stays as it is.
     pub(super) async fn start(&self, id: &str) -> Result<(), EngineError> {
         let started = self.client().await?.start_container(id, None::<StartContainerOptions>).await;
-        started.map_err(|error| self.error(error))
+        started.map(drop).map_err(|error| self.error(error))
     }
 
     /// Sends a signal to a container's process; one that does not run needs none.
@@ -369,7 +367,9 @@ impl Engine {
 
     /// What the engine has under this name; `None` where that is no image.
     pub(super) async fn image(&self, image: &str) -> Result<Option<ImageInspect>, EngineError> {
-        match self.client().await?.inspect_image(image).await.map_err(|error| self.error(error)) {
+        let inspected =
+            self.client().await?.inspect_image(image, None::<InspectImageOptions>).await;
+        match inspected.map_err(|error| self.error(error)) {
             Ok(found) => Ok(Some(found)),
             Err(error) if error.is_missing() => Ok(None),
             Err(error) => Err(error),
@@ -395,15 +395,6 @@ impl Engine {
         }
         Ok(())
     }
-}
-
-/// Names the version in the address. The client library leaves it out.
-fn with_version(mut request: BollardRequest, (major, minor): (u32, u32)) -> BollardRequest {
-    let mut parts = request.uri().clone().into_parts();
-    let path = parts.path_and_query.as_ref().map_or("/", PathAndQuery::as_str);
-    parts.path_and_query = format!("/v{major}.{minor}{path}").parse().ok();
-    *request.uri_mut() = Uri::from_parts(parts).expect("a longer path is one, too");
-    request
 }
 
 /// Writes a login in the alphabet for addresses, in which the engine reads it. It passes over one

@@ -114,11 +114,17 @@ macro_rules! policy {
 
 policy!(
     /// How tasks are replaced in an update.
-    Update, "an update", FailureAction::WORDS, "update"
+    Update,
+    "an update",
+    FailureAction::WORDS,
+    "update"
 );
 policy!(
     /// How tasks are replaced in a rollback.
-    Rollback, "a rollback", &rollback_actions(), "rollback"
+    Rollback,
+    "a rollback",
+    &rollback_actions(),
+    "rollback"
 );
 
 #[cfg(test)]

@@ -264,6 +264,10 @@ pub fn names(dir: &Path) -> Vec<String> {
 
 /// Ids of the programs on the ingress of an interface.
 pub fn programs_on(interface: &str) -> Vec<u32> {
-    let (_, programs) = SchedClassifier::query_tcx(interface, TcAttachType::Ingress).unwrap();
+    let (_, programs) = SchedClassifier::query_tcx(
+        &std::ffi::CString::new(interface).unwrap(),
+        TcAttachType::Ingress,
+    )
+    .unwrap();
     programs.iter().map(aya::programs::ProgramInfo::id).collect()
 }

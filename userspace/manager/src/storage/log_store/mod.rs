@@ -160,8 +160,7 @@ impl LogStore {
     /// # Errors
     /// The disk refused.
     pub fn create(path: &Path, vault: &Vault, beginning: &Beginning) -> Result<(), OpenError> {
-        let database = Database::builder().create_file(place::make(path)?);
-        let database = database.map_err(redb::Error::from)?;
+        let database = place::create(path)?;
         let writes = [Write::Restart(Box::new(beginning.clone()))];
         writer::commit(&database, vault, None, &writes)?;
         drop(database);

@@ -8,7 +8,7 @@
 //! A process that was killed cannot tell whether its last flush failed. So a file that was not
 //! closed in order is written anew, too, before anything that is read of it counts as stored.
 
-use std::fs::{File, OpenOptions};
+use std::fs::OpenOptions;
 use std::io;
 use std::ops::Bound;
 use std::os::unix::fs::OpenOptionsExt;
@@ -71,7 +71,7 @@ impl Place for OsPlace {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "an empty file").into());
         }
         let reserve = Reserve::of(file.try_clone()?);
-        let file = FileBackend::new(file).map_err(redb::Error::from)?;
+        let file = FileBackend::new(file);
         let watched = Watched { file, doubtful: self.doubtful.clone(), reserve };
         let left_open = self.left_open.clone();
         // redb repairs what was not closed, and nothing else.
@@ -80,7 +80,7 @@ impl Place for OsPlace {
     }
 
     fn fresh(&self) -> Result<Database, redb::Error> {
-        Ok(Database::builder().create_file(make(&files::beside(&self.path))?)?)
+        create(&files::beside(&self.path))
     }
 
     fn replace(&self) -> io::Result<()> {
@@ -99,13 +99,14 @@ impl Place for OsPlace {
     }
 }
 
-/// A new file in the place of any other, for its owner's eyes only.
+/// A new database in the place of any other file. Only its owner can read it.
 ///
 /// # Errors
 /// The disk refused.
-pub fn make(path: &Path) -> io::Result<File> {
+pub fn create(path: &Path) -> Result<Database, redb::Error> {
     Os.remove(path)?;
-    OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)
+    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+    Ok(Database::builder().create_with_backend(FileBackend::new(file))?)
 }
 
 /// A file that remembers whether a flush has failed, and keeps room for what comes next.
@@ -117,29 +118,29 @@ struct Watched {
 }
 
 impl StorageBackend for Watched {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.reserve.outlast(|| self.file.set_len(len))
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.reserve.outlast(|| Ok(self.file.set_len(len)?))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data().inspect_err(|_| self.doubtful.store(true, Ordering::SeqCst))?;
         self.reserve.keep();
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.file.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 

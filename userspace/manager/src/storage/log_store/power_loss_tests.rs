@@ -12,7 +12,7 @@ use std::sync::Arc;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use parking_lot::Mutex;
-use redb::{Database, StorageBackend};
+use redb::{BackendError, Database, StorageBackend};
 use shoal_api::id::IdSource;
 use shoal_api::{Batch, Service};
 
@@ -125,19 +125,19 @@ fn below(chance: &mut IdSource, limit: usize) -> usize {
 }
 
 impl StorageBackend for PowerDisk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(u64::try_from(self.0.lock().written.len()).expect("a small disk"))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         let state = self.0.lock();
         let bytes = state.written.get(offset..offset + out.len());
-        out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
+        out.copy_from_slice(bytes.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let write = Pending::Length(usize::try_from(len).map_err(io::Error::other)?);
         let mut state = self.step()?;
         apply(&mut state.written, &write);
@@ -145,7 +145,7 @@ impl StorageBackend for PowerDisk {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut state = self.step()?;
         let mut pending = std::mem::take(&mut state.pending);
         if state.failing > 0 {
@@ -156,7 +156,7 @@ impl StorageBackend for PowerDisk {
             for write in &pending {
                 apply(&mut state.flushed, write);
             }
-            return Err(io::Error::other("the disk failed"));
+            return Err(io::Error::other("the disk failed").into());
         }
         for write in &pending {
             apply(&mut state.flushed, write);
@@ -164,7 +164,7 @@ impl StorageBackend for PowerDisk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         let mut state = self.step()?;
         // The cut can come in the middle of a write.
@@ -173,7 +173,7 @@ impl StorageBackend for PowerDisk {
         let write = Pending::Write(offset, data[..kept].to_vec());
         apply(&mut state.written, &write);
         state.pending.push(write);
-        if last { Err(io::Error::other("the power is cut")) } else { Ok(()) }
+        if last { Err(io::Error::other("the power is cut").into()) } else { Ok(()) }
     }
 }
 

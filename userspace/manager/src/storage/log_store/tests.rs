@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorageExt;
 use openraft::testing::log::{StoreBuilder, Suite};
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 use shoal_api::{Batch, Service};
 use tempfile::TempDir;
 
@@ -209,21 +209,21 @@ impl Disk {
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.room()?;
         self.file.set_len(len)
     }
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.room()?;
         self.file.sync_data()
     }
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.room()?;
         self.file.write(offset, data)
     }
@@ -237,7 +237,7 @@ struct FullPlace {
 impl Place for FullPlace {
     fn open(&self) -> Result<Database, redb::Error> {
         let file = OpenOptions::new().read(true).write(true).open(&self.path)?;
-        let disk = Disk { file: FileBackend::new(file)?, full: self.full.clone() };
+        let disk = Disk { file: FileBackend::new(file), full: self.full.clone() };
         Ok(Database::builder().create_with_backend(disk)?)
     }
     fn fresh(&self) -> Result<Database, redb::Error> {

@@ -181,8 +181,8 @@ pub(super) fn commit(
                 Write::Meta(key, bytes) => {
                     meta.insert(*key, vault.seal(&field(key), bytes).as_slice())?;
                 }
-                Write::Truncate(first) => log.retain_in::<u64, _>(first.., |_, _| false)?,
-                Write::Purge(last) => log.retain_in::<u64, _>(..=last, |_, _| false)?,
+                Write::Truncate(first) => log.retain_in(first.., |_, _| false)?,
+                Write::Purge(last) => log.retain_in(..=last, |_, _| false)?,
                 Write::Reseal => reseal(vault, &mut log, &mut meta)?,
                 Write::Restart(beginning) => {
                     log.retain(|_, _| false)?;

@@ -126,7 +126,8 @@ fn admit(client: SocketAddr, stream: &TlsStream<TcpStream>) -> anyhow::Result<St
             node.identity.node_id
         );
     }
-    let subject = x509_cert::Certificate::from_der(der).map(|it| it.tbs_certificate.subject);
+    let subject =
+        x509_cert::Certificate::from_der(der).map(|it| it.tbs_certificate().subject().clone());
     let subject = subject.map(|subject| subject.to_string()).unwrap_or_default();
     info!(%client, subject, sha256 = digest_hex(der), "Engine API client connected");
     Ok(subject)
