@@ -57,8 +57,15 @@ pub mod word;
 
 pub use conntrack::{alternate_port::find_client_port, client_port::ClientPort, state::expecting};
 pub use hooks::{
-    decrypted_tc::decrypted_tc, host_tc::host_tc, ingress_tc::ingress_tc, ingress_xdp::ingress_xdp,
-    l3_tc::l3_tc, mesh_tc::mesh_tc, names_tc::names_tc, overlay_tc::overlay_tc, task_tc::task_tc,
+    decrypted_tc::decrypted_tc,
+    host_tc::host_tc,
+    ingress_tc::ingress_tc,
+    ingress_xdp::{general_xdp, ingress_xdp},
+    l3_tc::l3_tc,
+    mesh_tc::mesh_tc,
+    names_tc::names_tc,
+    overlay_tc::overlay_tc,
+    task_tc::task_tc,
 };
 pub use nat::{
     SnatEvent,

@@ -3,7 +3,7 @@
 use crate::{
     abi::{Address, Config},
     wire::ip::{Family, Ip},
-    wire::packet::{Packet, Tunnel},
+    wire::packet::{Packet, RouteQuery, Tunnel},
     wire::protocol::Protocol,
 };
 
@@ -110,8 +110,8 @@ pub trait Skb: Packet {
     /// As [`Self::reply_route`], for the tunnel's packets to a node.
     fn tunnel_route(&self, node: &Address, config: &Config) -> u32;
 
-    /// The frame's first twelve bytes, if the routes lead it to a known neighbour on `interface`.
-    fn neighbour<F: Family>(&self, from: u32, interface: u32) -> Option<[u32; 3]>;
+    /// A frame's first twelve bytes, if the routes lead it to a known neighbour on `interface`.
+    fn neighbour(&self, from: u32, way: &RouteQuery, interface: u32) -> Option<[u32; 3]>;
 
     /// Puts room for an Ethernet header before a packet without one; false when the kernel refuses.
     fn push_ethernet(&mut self) -> bool;

@@ -4,7 +4,7 @@
 use crate::abi::{
     AddressLink, Backend, Binding, BoundKey, CachedEndpoint, Client, Config, Connections, Counter,
     Endpoint, EndpointKey, Flow, FlowKey, FlowLogState, FlowRecord, FlowSet, FlowShape, Forwarder,
-    FragmentKey, Frontend, IpsecRules, Limit, Node, Peer, PeerKey, Published, Ring, Slot,
+    FragmentKey, Frontend, IpsecRules, Limit, NextHop, Node, Peer, PeerKey, Published, Ring, Slot,
     SnatEntry, SnatFlow, SnatKey, TaskKey, Uplink,
 };
 use crate::trace::Filter;
@@ -46,6 +46,7 @@ plain_bytes!(
     Frontend,
     IpsecRules,
     Limit,
+    NextHop,
     Node,
     SnatEntry,
     SnatFlow,

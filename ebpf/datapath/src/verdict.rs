@@ -75,6 +75,8 @@ impl Verdict {
     pub const FRAMED: Self = Self::of(Action::Framed, 0);
     /// See [`Action::Consume`].
     pub const CONSUME: Self = Self::of(Action::Consume, 0);
+    /// XDP's hook leaves the packet to its only stage.
+    pub const GENERAL_XDP: Self = Self::of(Action::Stage, u32::MAX);
 
     /// See [`Action::Redirect`].
     #[inline(always)]

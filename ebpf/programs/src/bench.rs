@@ -6,9 +6,9 @@
 mod panic;
 
 use aya_ebpf::{
-    bindings::{TC_ACT_SHOT, TC_ACT_UNSPEC, xdp_action},
+    bindings::{BPF_CSUM_LEVEL_INC, BPF_CSUM_LEVEL_QUERY, TC_ACT_SHOT, TC_ACT_UNSPEC, xdp_action},
     btf_maps::{Array, PerCpuArray},
-    helpers::{bpf_redirect, bpf_redirect_peer},
+    helpers::{bpf_csum_level, bpf_redirect, bpf_redirect_peer},
     macros::{btf_map, classifier, xdp},
     programs::{TcContext, XdpContext},
 };
@@ -20,9 +20,15 @@ static LICENSE: [u8; 13] = *b"Dual MIT/GPL\0";
 /// The TCP window of test packets.
 const MARKER: [u8; 2] = [0x5e, 0xa1];
 
-/// Test packets that a sink has dropped.
+/// Words of a frame that a sink compares.
+const COMPARED: usize = 12;
+
+/// Test segments that a sink has dropped: those that had one of the `FORMS`, and the others.
 #[btf_map]
-static ARRIVED: PerCpuArray<u64, 1> = PerCpuArray::new();
+static ARRIVED: PerCpuArray<u64, 2> = PerCpuArray::new();
+/// The beginning of an expected frame, and a mask of the bits that count.
+#[btf_map]
+static FORMS: Array<[[u64; COMPARED]; 2], 2> = Array::new();
 /// By the destination's second byte: an interface's index, 1 for its peer, and both MACs.
 #[btf_map]
 static HOPS: Array<[u32; 5], 256> = Array::new();
@@ -42,13 +48,45 @@ pub fn empty_tc(_ctx: TcContext) -> i32 {
 /// Counts and drops test packets.
 #[xdp(frags)]
 pub fn sink_xdp(ctx: XdpContext) -> u32 {
-    if count(ctx.data(), ctx.data_end()) { xdp_action::XDP_DROP } else { xdp_action::XDP_PASS }
+    let is_test = count(ctx.data(), ctx.data_end(), |_| 1);
+    if is_test { xdp_action::XDP_DROP } else { xdp_action::XDP_PASS }
 }
 
 /// The same in TC.
 #[classifier]
 pub fn sink_tc(ctx: TcContext) -> i32 {
-    if count(ctx.data(), ctx.data_end()) { TC_ACT_SHOT } else { TC_ACT_UNSPEC }
+    // SAFETY: it reads a field of the context.
+    let size = unsafe { (*ctx.skb.skb).gso_size };
+    let segments = |headers: u32| if size == 0 { 1 } else { (ctx.len() - headers).div_ceil(size) };
+    if count(ctx.data(), ctx.data_end(), segments) { TC_ACT_SHOT } else { TC_ACT_UNSPEC }
+}
+
+/// Marks a complete checksum as verified, as a hypervisor's NIC would have.
+#[classifier]
+pub fn checksum_tc(ctx: TcContext) -> i32 {
+    // SAFETY: the helper takes the program's context and a number.
+    unsafe {
+        if bpf_csum_level(ctx.skb.skb, BPF_CSUM_LEVEL_QUERY.into()) < 0 {
+            bpf_csum_level(ctx.skb.skb, BPF_CSUM_LEVEL_INC.into());
+        }
+    }
+    TC_ACT_UNSPEC
+}
+
+/// Sends test packets back with their MACs swapped.
+#[xdp(frags)]
+pub fn transmit_xdp(ctx: XdpContext) -> u32 {
+    let head = head::<54>(ctx.data(), ctx.data_end());
+    let Some(head) = head.filter(|head| head[48..50] == MARKER) else {
+        return xdp_action::XDP_PASS;
+    };
+    let macs = head.as_mut_ptr().cast::<[u16; 6]>();
+    // SAFETY: the head has room for the MACs.
+    unsafe {
+        let [a, b, c, d, e, f] = macs.read_unaligned();
+        macs.write_unaligned([d, e, f, a, b, c]);
+    }
+    xdp_action::XDP_TX
 }
 
 /// Forwards test packets with one array lookup, new MACs and a redirect.
@@ -79,15 +117,32 @@ fn redirect(ctx: &TcContext, is_wanted: impl FnOnce(&[u8; 54]) -> bool) -> i32 {
 }
 
 /// Counts a test packet, which may be in VXLAN; false for all others.
+///
+/// * `segments` - how many it stands for, given the length of its headers.
 #[inline(always)]
-fn count(start: usize, end: usize) -> bool {
-    let is_test = head::<54>(start, end).is_some_and(|head| head[48..50] == MARKER)
-        || head::<104>(start, end).is_some_and(|head| head[98..100] == MARKER);
-    if is_test && let Some(arrived) = ARRIVED.get_ptr_mut(0) {
+fn count(start: usize, end: usize, segments: impl FnOnce(u32) -> u32) -> bool {
+    let (has_form, headers) = match (head::<54>(start, end), head::<104>(start, end)) {
+        (Some(head), _) if head[48..50] == MARKER => (has_form(head, 0) || has_form(head, 1), 54),
+        (_, Some(head)) if head[98..100] == MARKER => (has_form(head, 0) || has_form(head, 1), 104),
+        _ => return false,
+    };
+    if let Some(arrived) = ARRIVED.get_ptr_mut((!has_form).into()) {
         // SAFETY: this CPU's value.
-        unsafe { *arrived = (*arrived).wrapping_add(1) };
+        unsafe { *arrived = (*arrived).wrapping_add(segments(headers).into()) };
     }
-    is_test
+    true
+}
+
+#[inline(always)]
+fn has_form<const N: usize>(head: &[u8; N], index: u32) -> bool {
+    let Some([form, mask]) = FORMS.get(index) else { return false };
+    // By index: the verifier cannot follow a count that comes from the difference of two pointers.
+    let mut differences = 0;
+    for nth in 0..COMPARED.min(N / 8) {
+        let word = head[8 * nth..].first_chunk().map_or(0, |word| u64::from_ne_bytes(*word));
+        differences |= (word ^ form[nth]) & mask[nth];
+    }
+    differences == 0
 }
 
 #[inline(always)]

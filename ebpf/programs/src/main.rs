@@ -45,7 +45,19 @@ static LICENSE: [u8; 13] = *b"Dual MIT/GPL\0";
 pub fn ingress_xdp(ctx: XdpContext) -> u32 {
     let mut frame = xdp::Frame::new(ctx);
     trace::begin(Hook::IngressXdp, &frame);
-    let answer = xdp::act(shoal_datapath::ingress_xdp(&mut frame, &Maps));
+    let verdict = shoal_datapath::ingress_xdp(&mut frame, &Maps);
+    let answer = xdp::act(&frame, verdict);
+    trace::end(&frame);
+    answer
+}
+
+/// The stage of that hook.
+#[xdp(frags)]
+#[inline(always)]
+pub fn general_xdp(ctx: XdpContext) -> u32 {
+    let mut frame = xdp::Frame::new(ctx);
+    let verdict = shoal_datapath::general_xdp(&mut frame, &Maps);
+    let answer = xdp::act(&frame, verdict);
     trace::end(&frame);
     answer
 }

@@ -114,10 +114,7 @@ impl NodeTables for Maps {
 
     #[inline(always)]
     fn own_address(&self, address: &Address) -> Option<u32> {
-        if let Some(config) = CONFIG.get(0)
-            && config.address == *address
-            && let Some(flags) = config.address_flags()
-        {
+        if let Some(flags) = CONFIG.get(0).and_then(|config| config.flags_of(address)) {
             return Some(flags);
         }
         // SAFETY: looked at before anything else runs.

@@ -30,8 +30,8 @@ pub fn address_link(address: &Address) -> Option<&'static AddressLink> {
 /// `struct bpf_fib_lookup`. Programs copy in words of eight bytes, which must lie well.
 #[repr(C, align(8))]
 pub struct FibLookup {
-    /// The family's number in the first byte, and in the last two how long the packet is that the
-    /// way must carry. Between them are protocol and ports, which no route asks for.
+    /// The family's number in the first byte. Then come protocol, ports and the packet's length,
+    /// which no route is asked for.
     family: u64,
     /// Where the packet comes from, and then where it goes.
     pub interface: u32,
@@ -47,13 +47,11 @@ pub struct FibLookup {
 impl FibLookup {
     /// Where the routes lead a packet without addresses.
     ///
-    /// * `length` - bytes of the IP packet; 0 where they do not matter.
     /// * `from` - index of the interface that it is taken to come from.
     #[inline(always)]
-    pub fn new(family: u8, length: u16, from: u32) -> Self {
-        let [low, high] = length.to_ne_bytes();
+    pub fn new(family: u8, from: u32) -> Self {
         Self {
-            family: u64::from_ne_bytes([family, 0, 0, 0, 0, 0, low, high]),
+            family: u64::from_ne_bytes([family, 0, 0, 0, 0, 0, 0, 0]),
             interface: from,
             flow: 0,
             source: [0; 2],
@@ -62,15 +60,14 @@ impl FibLookup {
         }
     }
 
-    /// Where they lead this packet, if its way carries it.
+    /// Where they lead this packet.
     #[inline(always)]
     pub fn of(way: &RouteQuery, from: u32) -> Self {
         let [source, destination] = [&way.source, &way.destination].map(words);
-        let length = way.length as u16;
         if way.ethertype == ETHERTYPE_IPV6 {
-            return Self { source, destination, ..Self::new(V6::NUMBER, length, from) };
+            return Self { source, destination, ..Self::new(V6::NUMBER, from) };
         }
-        let mut lookup = Self::new(V4::NUMBER, length, from);
+        let mut lookup = Self::new(V4::NUMBER, from);
         (lookup.source[0], lookup.destination[0]) = (source[1] >> 32, destination[1] >> 32);
         lookup
     }
@@ -86,7 +83,7 @@ impl FibLookup {
         unsafe { bpf_fib_lookup(program.as_ptr(), (&raw mut *self).cast(), size, 0) }
     }
 
-    /// [`Self::macs`] as the words that they are in a frame.
+    /// Destination and source MAC of the answer, as the words that they are in a frame.
     #[inline(always)]
     pub fn mac_words(&self) -> [u32; 3] {
         // Opaque, or the source becomes one misaligned load.
@@ -94,14 +91,37 @@ impl FibLookup {
         let (source, destination) = (first >> 32 | second << 32, second >> 16);
         [destination, destination >> 32 | source << 16, source >> 16].map(|word| word as u32)
     }
+}
 
-    /// Destination and source MAC of the answer.
-    #[inline(always)]
-    pub fn macs(&self) -> [[u8; 6]; 2] {
-        let [_, _, _, _, a, b, c, d] = self.rest[0].to_ne_bytes();
-        let [e, f, g, h, i, j, k, l] = self.rest[1].to_ne_bytes();
-        [[g, h, i, j, k, l], [a, b, c, d, e, f]]
-    }
+/// A frame's MACs, if the routes lead it to a known neighbour on `interface`.
+#[inline(always)]
+pub fn next_hop(
+    program: impl EbpfContext,
+    from: u32,
+    way: &RouteQuery,
+    interface: u32,
+) -> Option<[u32; 3]> {
+    let mut macs = AlignedMacs([0; 3]);
+    find_next_hop(program, from, way, interface, &mut macs).then_some(macs.0)
+}
+
+/// The compiler copies two of the words at once, which on the stack must be aligned.
+#[repr(align(8))]
+struct AlignedMacs([u32; 3]);
+
+#[inline(never)] // a lookup takes 64 bytes of stack
+fn find_next_hop(
+    program: impl EbpfContext,
+    from: u32,
+    way: &RouteQuery,
+    interface: u32,
+    macs: &mut AlignedMacs,
+) -> bool {
+    // Or the compiler passes the addresses by value, in more registers than BPF has.
+    let mut lookup = FibLookup::of(opaque_ref(way), from);
+    let is_found = lookup.ask(&program) == 0 && lookup.interface == interface;
+    macs.0 = lookup.mac_words();
+    is_found
 }
 
 /// The interface that the routes lead the tunnel's packets for a node to; 0 where they name none.
@@ -110,7 +130,7 @@ pub fn route_to_node(program: TcContext, node: &Address, config: &Config) -> u32
     // Or the compiler passes the addresses by value, in more registers than BPF has.
     let (node, config) = (opaque_ref(node), opaque_ref(config));
     let ethertype = if is_mapped(node) { V4::ETHERTYPE } else { V6::ETHERTYPE };
-    let query = RouteQuery { source: config.address, destination: *node, length: 0, ethertype };
+    let query = RouteQuery { source: config.address, destination: *node, ethertype };
     let mut lookup = FibLookup::of(&query, config.vxlan);
     lookup.ask(&program);
     if lookup.interface == config.vxlan { 0 } else { lookup.interface }
@@ -122,7 +142,7 @@ pub fn route_to(program: TcContext, destination: &Address, from: u32) -> u32 {
     let destination = opaque_ref(destination);
     let is_ipv6 = !is_mapped(destination);
     let ethertype = if is_ipv6 { V6::ETHERTYPE } else { V4::ETHERTYPE };
-    let query = RouteQuery { source: [0; 16], destination: *destination, length: 0, ethertype };
+    let query = RouteQuery { source: [0; 16], destination: *destination, ethertype };
     let mut lookup = FibLookup::of(&query, from);
     let prefix = u16::from_be(lookup.destination[0] as u16);
     let is_unknown = lookup.ask(&program) == i64::from(BPF_FIB_LKUP_RET_FWD_DISABLED);

@@ -27,7 +27,7 @@ use aya_ebpf::{
     programs::TcContext,
 };
 use shoal_datapath::{
-    Action, NO_ROUTE, Packet, Skb as _, Tunnel, Verdict,
+    Action, NO_ROUTE, Packet, RouteQuery, Skb as _, Tunnel, Verdict,
     abi::{Address, Config, OVERHEAD},
     tunnel::outer::overhead,
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6, mapped, unmapped},
@@ -39,6 +39,7 @@ use self::{control_block::note, route_lookup::ask_routes};
 use crate::{
     notes,
     opaque::is_zero,
+    routes,
     routes::{route_to, route_to_node},
 };
 
@@ -346,9 +347,8 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
-    fn neighbour<F: Family>(&self, from: u32, interface: u32) -> Option<[u32; 3]> {
-        let mut macs = [0; 3];
-        self.alias().find_neighbour::<F>(from, interface, &mut macs).then_some(macs)
+    fn neighbour(&self, from: u32, way: &RouteQuery, interface: u32) -> Option<[u32; 3]> {
+        routes::next_hop(self.alias().ctx, from, way, interface)
     }
 
     #[inline(always)]

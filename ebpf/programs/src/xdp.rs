@@ -1,14 +1,22 @@
 //! A packet in XDP as the datapath's frame.
 
+use core::{arch::asm, hint::assert_unchecked, mem::offset_of};
+
 use aya_ebpf::{
     EbpfContext as _,
     bindings::xdp_action::{XDP_DROP, XDP_PASS, XDP_TX},
+    bindings::xdp_md,
+    btf_maps::ProgramArray,
     helpers::{bpf_xdp_adjust_head, bpf_xdp_get_buff_len},
+    macros::btf_map,
     programs::XdpContext,
 };
-use shoal_datapath::{Action, Packet, RouteQuery, Verdict, abi::Mac};
+use shoal_datapath::{Action, Packet, RouteQuery, Verdict};
 
-use crate::{notes, routes::FibLookup, skb::TEST};
+use crate::{notes, routes::next_hop, skb::TEST};
+
+#[btf_map]
+static XDP_STAGE: ProgramArray<1> = ProgramArray::new();
 
 /// A packet at the driver.
 pub struct Frame {
@@ -20,27 +28,50 @@ impl Frame {
     pub const fn new(ctx: XdpContext) -> Self {
         Self { ctx }
     }
+
+    /// The addresses of its first byte and of its end. The compiler would load them as 32-bit
+    /// numbers and may copy them as such, after which the verifier no longer takes them for
+    /// pointers.
+    #[inline(always)]
+    fn bounds(&self) -> [usize; 2] {
+        let (start, end): (usize, usize);
+        // SAFETY: it reads two fields of the context, and no packet is at address 0.
+        unsafe {
+            asm!(
+                "{start} = *(u32 *)({ctx} + {START})",
+                "{end} = *(u32 *)({ctx} + {END})",
+                start = out(reg) start,
+                end = lateout(reg) end,
+                ctx = in(reg) self.ctx.ctx,
+                START = const offset_of!(xdp_md, data),
+                END = const offset_of!(xdp_md, data_end),
+                options(pure, readonly, nostack),
+            );
+            assert_unchecked(start != 0);
+        }
+        [start, end]
+    }
 }
 
 impl Packet for Frame {
     #[inline(always)]
     fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
-        let start = self.ctx.data() + at;
-        if start + N > self.ctx.data_end() {
+        let [first, end] = self.bounds();
+        if first + at + N > end {
             return None;
         }
         // SAFETY: the bytes lie before `data_end`, and the borrow ends before the packet changes.
-        Some(unsafe { &*(start as *const [u8; N]) })
+        Some(unsafe { &*(first as *const u8).add(at).cast() })
     }
 
     #[inline(always)]
     fn bytes_mut<const N: usize>(&mut self, at: usize) -> Option<&mut [u8; N]> {
-        let start = self.ctx.data() + at;
-        if start + N > self.ctx.data_end() {
+        let [first, end] = self.bounds();
+        if first + at + N > end {
             return None;
         }
         // SAFETY: as above; the borrow is exclusive.
-        Some(unsafe { &mut *(start as *mut [u8; N]) })
+        Some(unsafe { &mut *(first as *mut u8).add(at).cast() })
     }
 
     #[inline(always)]
@@ -55,7 +86,8 @@ impl Packet for Frame {
 
     #[inline(always)]
     fn length(&self) -> u32 {
-        (self.ctx.data_end() - self.ctx.data()) as u32
+        let [start, end] = self.bounds();
+        (end - start) as u32
     }
 
     #[inline(always)]
@@ -78,37 +110,40 @@ impl shoal_datapath::Frame for Frame {
     }
 
     #[inline(always)]
-    fn next_hop(&self, from: u32, way: &RouteQuery) -> Option<[Mac; 2]> {
+    fn next_hop(&self, from: u32, way: &RouteQuery) -> Option<[u32; 3]> {
         if TEST.load() == 1 {
             return self.noted_next_hop();
         }
-        let mut lookup = FibLookup::of(way, from);
-        let leaves = lookup.ask(&self.ctx) == 0 && lookup.interface == self.interface();
-        leaves.then(|| lookup.macs())
+        next_hop(XdpContext::new(self.ctx.ctx), from, way, self.interface())
     }
 }
 
 impl Frame {
     /// In tests the next hop comes as metadata before the packet: its MAC, and the interface's.
     #[inline(always)]
-    fn noted_next_hop(&self) -> Option<[Mac; 2]> {
+    fn noted_next_hop(&self) -> Option<[u32; 3]> {
         let start = self.ctx.metadata();
-        if start + size_of::<[Mac; 2]>() > self.ctx.metadata_end() {
+        if start + size_of::<[u32; 3]>() > self.ctx.metadata_end() {
             return None;
         }
         // SAFETY: the bytes lie before the packet.
-        Some(unsafe { *(start as *const [Mac; 2]) })
+        Some(unsafe { (start as *const [u32; 3]).read_unaligned() })
     }
 }
 
-/// What XDP answers for a verdict; it knows no other interface than the one it runs at.
+/// Carries a verdict out, and returns XDP's. If the stage is missing, TC decides.
 #[inline(always)]
-pub fn act(verdict: Verdict) -> u32 {
+pub fn act(frame: &Frame, verdict: Verdict) -> u32 {
     match verdict.action {
         Action::Pass => XDP_PASS,
         Action::Transmit => {
             notes::verdict(Action::Transmit, 0);
             XDP_TX
+        }
+        Action::Stage => {
+            // SAFETY: nothing here needs to be dropped.
+            unsafe { XDP_STAGE.tail_call(&frame.ctx, 0) };
+            XDP_PASS
         }
         _ => {
             notes::verdict(Action::Drop, 0);

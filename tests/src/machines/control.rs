@@ -15,7 +15,10 @@ use serde_json::{Value, json};
 const QEMU: Duration = Duration::from_secs(20);
 
 /// Runs lines of shell and gives the exit code and what was said.
-pub(super) fn run(dir: &Path, name: &str, lines: &str, limit: Duration) -> Result<(i32, String)> {
+///
+/// # Errors
+/// The machine does not respond within the limit.
+pub fn run(dir: &Path, name: &str, lines: &str, limit: Duration) -> Result<(i32, String)> {
     let mut stream = connect(dir, &format!("{name}.told"), limit)?;
     // In one piece: the machine may take a pause between two for the end of the last connection.
     stream.write_all(format!("{}\n{lines}", lines.len()).as_bytes())?;
@@ -55,7 +58,10 @@ pub(super) fn set_link(dir: &Path, name: &str, up: bool) -> Result<()> {
 }
 
 /// A socket's address holds 108 bytes, a path more: the directory goes in by descriptor.
-fn connect(dir: &Path, socket: &str, limit: Duration) -> Result<UnixStream> {
+///
+/// # Errors
+/// Nothing listens there.
+pub fn connect(dir: &Path, socket: &str, limit: Duration) -> Result<UnixStream> {
     let dir = File::open(dir)?;
     let path = format!("/proc/self/fd/{}/{socket}", dir.as_raw_fd());
     let stream = UnixStream::connect(path).with_context(|| format!("no answer by {socket}"))?;

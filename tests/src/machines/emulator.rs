@@ -31,7 +31,8 @@ pub fn why_not() -> Option<String> {
 }
 
 /// The program and its first arguments.
-pub(super) fn qemu() -> Vec<PathBuf> {
+#[must_use]
+pub fn qemu() -> Vec<PathBuf> {
     let newer = newer_qemu();
     if !newer.exists() {
         return vec![OWN.into()];

@@ -5,7 +5,7 @@
 //! `eth1` on a switch that they share with a client. The switch is in a namespace, which is the
 //! client. QEMU emulates all of it, so that no time that is measured there says anything.
 
-mod control;
+pub mod control;
 mod emulator;
 
 use std::fs;
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-pub use self::emulator::{has_all_cards, newer_qemu, why_not};
+pub use self::emulator::{has_all_cards, newer_qemu, qemu, why_not};
 use crate::debian;
 use crate::lab::netns::{inside, ip_batch};
 use crate::lab::roots::which;
@@ -26,6 +26,8 @@ use crate::qemu::processor;
 
 /// NICs by QEMU's names, each with another driver: the first machine gets the first one.
 pub const CARDS: [&str; 3] = ["e1000e", "igb", "virtio-net-pci"];
+/// The script in a machine that runs the commands of [`control::run`].
+pub const ANSWER: &str = include_str!("answer.sh");
 /// Name of the client among the machines.
 pub const CLIENT: &str = "client";
 /// The client's address, and the beginning of the machines'.
@@ -396,7 +398,7 @@ impl Machines {
             }
         }
         let answer = root.join("usr/local/sbin/answer");
-        fs::write(&answer, include_str!("answer.sh"))?;
+        fs::write(&answer, ANSWER)?;
         fs::set_permissions(&answer, fs::Permissions::from_mode(0o755))?;
         let units = root.join("etc/systemd/system");
         fs::write(units.join("answer.service"), include_str!("answer.service"))?;

@@ -18,7 +18,10 @@ const MODULES: &str = "/modules";
 
 /// Writes an archive with `init` as the first process. The program, the other files and what they
 /// are linked to have the places that they have here.
-pub(super) fn write(
+///
+/// # Errors
+/// A file cannot be read, or the archive cannot be written.
+pub fn write(
     archive: &Path,
     init: &Path,
     program: Option<&Path>,

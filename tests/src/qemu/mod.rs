@@ -6,7 +6,7 @@
 //! QEMU emulates one. So a guest's clock says nothing about the code that it runs.
 
 pub mod arm64;
-mod initramfs;
+pub mod initramfs;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

@@ -23,6 +23,8 @@ pub struct Packet {
     numbers: [u32; 2],
     /// Words of TCP's header; those above five are in the payload.
     tcp_words: u8,
+    /// TCP's receive window.
+    window: u16,
     payload: Vec<u8>,
     /// Cut to this many bytes in the end.
     cut: Option<usize>,
@@ -79,6 +81,7 @@ pub fn frame(destination: Mac, source: Mac) -> Packet {
         transport: Transport::None,
         numbers: [0x0102_0304, ACKNOWLEDGED],
         tcp_words: 5,
+        window: u16::MAX,
         payload: Vec::new(),
         cut: None,
         padding: 0,
@@ -143,6 +146,13 @@ impl Packet {
     #[must_use]
     pub const fn tcp_words(mut self, words: u8) -> Self {
         self.tcp_words = words;
+        self
+    }
+
+    /// TCP's receive window.
+    #[must_use]
+    pub const fn window(mut self, window: u16) -> Self {
+        self.window = window;
         self
     }
 
@@ -329,7 +339,8 @@ impl Packet {
             Transport::Tcp { source, destination, flags } => {
                 let mut bytes = [source.to_be_bytes(), destination.to_be_bytes()].concat();
                 bytes.extend(self.numbers.map(u32::to_be_bytes).concat());
-                bytes.extend([self.tcp_words << 4, flags, 0xff, 0xff, 0, 0, 0, 0]);
+                let [high, low] = self.window.to_be_bytes();
+                bytes.extend([self.tcp_words << 4, flags, high, low, 0, 0, 0, 0]);
                 (bytes, 16, 6)
             }
             Transport::Udp { source, destination, .. } => {

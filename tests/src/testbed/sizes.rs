@@ -8,7 +8,10 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use aya::programs::ProgramInfo;
 use serde::{Deserialize, Serialize};
-use shoal_datapath::abi::{Stage, programs::IPSEC_TC};
+use shoal_datapath::abi::{
+    Stage,
+    programs::{GENERAL_XDP, IPSEC_TC},
+};
 
 use super::Hook;
 use super::kernel::Loaded;
@@ -88,7 +91,9 @@ pub fn measure_object(object: &str) -> Result<Sizes> {
     let mut loaded = Loaded::as_by_daemon(object)?;
     let (mut programs, mut refused) = (BTreeMap::new(), Vec::new());
     let stages = Stage::ALL.iter().flat_map(|stage| stage.programs()).map(|(_, name)| name);
-    for name in Hook::ALL.map(Hook::program).into_iter().chain([IPSEC_TC]).chain(stages) {
+    for name in
+        Hook::ALL.map(Hook::program).into_iter().chain([IPSEC_TC, GENERAL_XDP]).chain(stages)
+    {
         match loaded.info(name) {
             Ok(info) => _ = programs.insert(name.to_owned(), Size::of(&info)),
             Err(error) => refused.push(format!("{object}.o, {name}: {}", end_of(&error))),

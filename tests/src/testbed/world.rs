@@ -16,8 +16,8 @@ use std::sync::{Arc, LazyLock};
 
 use shoal_datapath::abi::{
     ABI_VERSION, ANY_IPV4, ANY_IPV6, ANY_WAY, Address, AddressLink, BIG_RING_SIZE, Backend, Client,
-    Config, EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Limit, Mac, Mark, Node,
-    OTHER_MAC_WAYS, Peer, PeerKey, Published, RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry,
+    Config, EGRESS, Endpoint, Flow, FlowKey, FragmentKey, Frontend, Limit, Mac, Mark, NextHop,
+    Node, OTHER_MAC_WAYS, Peer, PeerKey, Published, RESTRICTED, RING_SIZE, SERVES, Slot, SnatEntry,
     SnatFlow, SnatKey, Uplink, ring_key,
 };
 use shoal_datapath::lb::deny_bitmap::{DENY_ROWS, DenyRow, mark_denied};
@@ -246,6 +246,10 @@ pub struct World {
     pub fragments: BTreeMap<FragmentKey, u32>,
     /// Until which millisecond flows take the VXLAN device, by their index.
     pub slow_paths: BTreeMap<u32, u32>,
+    /// The one entry of `NEXT_HOPS` that the programs use in the test bed.
+    pub next_hop: NextHop,
+    /// By whether they are IPv6 and by their first bytes, the classes of addresses.
+    pub route_classes: BTreeMap<(bool, [u8; 2]), [u8; 2]>,
     /// Claimed and admitted source MACs of nodes, by their index.
     pub other_macs: BTreeMap<u32, [u64; 2]>,
     /// The connection whose events are counted.
@@ -397,6 +401,8 @@ impl World {
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
+            next_hop: NextHop::default(),
+            route_classes: BTreeMap::new(),
             other_macs: BTreeMap::new(),
             watched: None,
             snat: BTreeMap::new(),
@@ -438,6 +444,8 @@ impl World {
             flows: BTreeMap::new(),
             fragments: BTreeMap::new(),
             slow_paths: BTreeMap::new(),
+            next_hop: NextHop::default(),
+            route_classes: BTreeMap::new(),
             other_macs: BTreeMap::new(),
             watched: None,
             snat: BTreeMap::new(),
@@ -531,4 +539,9 @@ pub fn flow(
         ..Flow::default()
     };
     (key, flow)
+}
+
+/// Destination and source MAC as the words that they are in a frame.
+pub fn mac_words(macs: [Mac; 2]) -> [u32; 3] {
+    std::array::from_fn(|nth| u32::from_le_bytes(macs.as_flattened().as_chunks().0[nth]))
 }

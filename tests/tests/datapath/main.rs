@@ -2,7 +2,7 @@
 
 mod model;
 
-use shoal_datapath::{Verdict, abi::Stage};
+use shoal_datapath::{Reason, Verdict, abi::Stage};
 use shoal_tests::testbed::{Hook, cases, check, host};
 
 fn check_hook(hook: Hook) {
@@ -108,5 +108,31 @@ fn a_known_flows_packet_costs_few_lookups_and_no_search() {
         "a known flow in a tunnel is not written again",
         "a reply leaves in headers of our own",
     ];
-    assert_eq!(way.map(cost), [[10, 0], [5, 0], [8, 0], [6, 0]]);
+    assert_eq!(way.map(cost), [[9, 0], [5, 0], [8, 0], [5, 0]]);
+}
+
+#[test]
+fn xdps_short_program_takes_plain_requests_and_agrees_with_the_general_one() {
+    let mut cases = cases::all();
+    cases.retain(|case| case.hook == Hook::IngressXdp);
+    let is_response =
+        |reason: &Reason| matches!(reason, Reason::XdpReturned | Reason::BypassReturned);
+    for case in cases.iter().filter(|case| !case.expected.reasons.keys().any(is_response)) {
+        let expected = (case.expected.verdict, case.expected.packet.clone());
+        assert_eq!(host::by_general_xdp(case), expected, "{}", case.name);
+    }
+    for (name, is_short) in [
+        ("a TCP segment for a remote task leaves in VXLAN", true),
+        ("a datagram for a remote task leaves in VXLAN", true),
+        ("a big service's packet goes by its own ring", true),
+        ("a segment in a moved slot is not marked", true),
+        ("a SYN in a moved slot leaves with a mark", true),
+        ("XDP follows a pin", false),
+        ("a packet for a local task is left to TC", true),
+        ("a port that is not published is left alone", true),
+        ("a frontend's own backend is left to TC", false),
+    ] {
+        let case = cases.iter().find(|case| case.name == name).expect(name);
+        assert_eq!(host::takes_shortcut(case), is_short, "{name}");
+    }
 }

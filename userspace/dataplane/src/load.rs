@@ -37,6 +37,7 @@ use crate::bpf_maps::maps::take;
 use crate::bpf_maps::meter::MapMeter;
 use crate::bpf_maps::nodes::Nodes;
 use crate::bpf_maps::own_ports::{HostPorts, Shortage};
+use crate::bpf_maps::route_classes::RouteClassMap;
 use crate::bpf_maps::tables::Tables;
 use crate::bpf_maps::task_flows::TaskFlows;
 use crate::bypass::Bypass;
@@ -162,11 +163,12 @@ impl Dataplane {
         let other_macs = take(&mut ebpf, maps::OTHER_MACS)?;
         let (own, sources) = (take(&mut ebpf, maps::ADDRESSES)?, take(&mut ebpf, maps::UPLINKS)?);
         let other_routes = OtherRoutes::new(take(&mut ebpf, maps::OTHER_ROUTES)?);
+        let route_classes = RouteClassMap::new(take(&mut ebpf, maps::ROUTE_CLASSES)?);
         let host_ports = HostPorts::new(take(&mut ebpf, maps::PORT_MARKS)?);
         floating::remove_ceded(&net, &own).await?;
         let address_links = AddressLinks::new(take(&mut ebpf, maps::ADDRESS_LINKS)?);
         let addresses = Addresses::new(own, sources, address_links, &options);
-        let known = (settings, addresses, other_routes, host_ports);
+        let known = (settings, addresses, other_routes, route_classes, host_ports);
         let ipsec = IpsecPolicies::take(&mut ebpf, &options)?;
         let of_tasks = (
             EndpointTables::take(&mut ebpf, &pins.maps())?,

@@ -218,15 +218,19 @@ pub struct NextHop {
     pub interface: u32,
     /// The millisecond at which the entry was claimed.
     pub since: u32,
-    /// [`Self::CLAIMED`], [`Self::KNOWN`] or [`Self::UNKNOWN`].
+    /// One of the constants below.
     pub state: u32,
 }
 
 impl NextHop {
     /// One packet has come.
     pub const CLAIMED: u32 = 0;
-    /// `macs` is valid.
-    pub const KNOWN: u32 = 1;
     /// The kernel named no next hop on that interface.
-    pub const UNKNOWN: u32 = 2;
+    pub const UNKNOWN: u32 = 1;
+    /// From this state on, `macs` is valid.
+    pub const FOUND: u32 = 2;
+    /// XDP has left a SYN-ACK to TC.
+    pub const CHECKING: u32 = 3;
+    /// A packet has taken the kernel's way, which checks the neighbour.
+    pub const CHECKED: u32 = 4;
 }

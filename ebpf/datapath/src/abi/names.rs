@@ -72,6 +72,8 @@ pub mod maps {
     pub const PORT_MARKS: &str = "PORT_MARKS";
     /// See [`other_routes_bit`](crate::abi::other_routes_bit).
     pub const OTHER_ROUTES: &str = "OTHER_ROUTES";
+    /// See [`RouteClasses`](crate::abi::RouteClasses).
+    pub const ROUTE_CLASSES: &str = "ROUTE_CLASSES";
     /// The node's configuration.
     pub const CONFIG: &str = "CONFIG";
     /// Counters by reason.
@@ -83,6 +85,8 @@ pub mod maps {
     pub const PROBES: &str = "PROBES";
     /// Programs by [`Stage`](crate::abi::Stage).
     pub const STAGES: &str = "STAGES";
+    /// The one program that XDP's hook calls.
+    pub const XDP_STAGE: &str = "XDP_STAGE";
     /// What a hook tells a stage, per CPU.
     pub const HANDOVER: &str = "HANDOVER";
     /// What the flow table's functions pass on, per CPU.
@@ -132,7 +136,7 @@ pub mod maps {
     /// See [`IpsecRules`](crate::abi::IpsecRules).
     pub const IPSEC_POLICIES: &str = "IPSEC_POLICIES";
     /// All of them.
-    pub const ALL: [&str; 61] = [
+    pub const ALL: [&str; 63] = [
         FRONTENDS,
         ADDRESSES,
         ADDRESS_LINKS,
@@ -165,11 +169,13 @@ pub mod maps {
         PUBLISHED,
         PORT_MARKS,
         OTHER_ROUTES,
+        ROUTE_CLASSES,
         CONFIG,
         COUNTERS,
         SERVICES,
         PROBES,
         STAGES,
+        XDP_STAGE,
         HANDOVER,
         FLOW_SCRATCH,
         REJECTION,
@@ -197,10 +203,12 @@ pub mod maps {
     ];
 }
 
-/// Names of the attached programs. [`Stage`](super::Stage) has the others.
+/// Names of the attached programs, and of XDP's stage. [`Stage`](super::Stage) has the others.
 pub mod programs {
     /// XDP at the uplink.
     pub const INGRESS_XDP: &str = "ingress_xdp";
+    /// What it calls for requests that need one of the rare steps.
+    pub const GENERAL_XDP: &str = "general_xdp";
     /// TC ingress at the uplink.
     pub const INGRESS_TC: &str = "ingress_tc";
     /// TC ingress at the VXLAN device.

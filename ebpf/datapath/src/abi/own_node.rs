@@ -70,6 +70,13 @@ impl Config {
         }
     }
 
+    /// The same for any address; `None` for all others.
+    #[inline(always)]
+    #[must_use]
+    pub fn flags_of(&self, address: &Address) -> Option<u32> {
+        if self.address == *address { self.address_flags() } else { None }
+    }
+
     /// Makes that copy. It has no room for [`PRIVATE`].
     pub const fn set_address_flags(&mut self, flags: u32) {
         self.flags &= !(Self::ADDRESS_SERVES | LEFT_TO_HOST);
@@ -90,6 +97,17 @@ pub const OTHER_ROUTES_ENTRIES: u32 = (2 << 16) / 64;
 pub const fn other_routes_bit(is_ipv6: bool, prefix: u16) -> (u32, u64) {
     ((is_ipv6 as u32) << 10 | prefix as u32 >> 6, 1 << (prefix & 63))
 }
+
+/// A value of `ROUTE_CLASSES`, whose index is 256 for IPv6 plus the first byte of an address. The
+/// second byte selects the address's class.
+///
+/// Addresses of one class match the same routes and rules in every table, so they have the same
+/// next hop. A class is named by the first two bytes of one of its addresses, in network byte
+/// order. That address continues with zeros and ends in 1. Zero means that each address needs a
+/// route lookup of its own.
+pub type RouteClasses = [u16; 256];
+/// Entries of `ROUTE_CLASSES`.
+pub const ROUTE_CLASSES_ENTRIES: u32 = 2 * 256;
 
 /// Flag of a node's configuration: replies leave straight to their clients, though the address that
 /// they come from is another node's.

@@ -1,142 +1,145 @@
-//! XDP at the uplink: a client's packet for a task on another node leaves at once, in VXLAN, and
-//! the task's reply [to the client](crate::hooks::reply_xdp).
+//! XDP at the uplink: a client's packet for a task on another node [leaves at
+//! once](crate::hooks::request_xdp), and so does the task's [response](crate::hooks::reply_xdp).
 //!
-//! The packet itself is not touched: headers come before it, whose inner destination MAC names the
-//! task and whose inner source MAC names the slot's previous owners. Everything else is passed on
-//! and TC decides: local tasks (after GRO, which XDP comes before), fragments, options, packets too
+//! There are two programs. The first is short: it handles what needs none of the rare steps of
+//! [`choose`], and passes what is not ours. It leaves the other requests to the second by a tail
+//! call, before it has changed or counted anything. TC decides on whatever they pass: packets for
+//! local tasks (after GRO, which XDP comes before), fragments, options, and packets that are too
 //! big for the path.
 
 use crate::{
     Reason, Tables, Verdict,
-    abi::{Counter, IP_IDS_MAX, OVERHEAD, OVERHEAD_IPV6, SENDS_ENCRYPTED, VNI_INGRESS},
+    abi::Counter,
     hooks::reply_xdp::{return_reply, return_tagged},
+    hooks::request_xdp::send,
     lb::screening::{Miss, Origin},
-    lb::select::{Choice, choose},
-    nat::snat_port::is_response,
-    tunnel::outer::{Outer, has_checksum, put_inner_macs},
-    wire::bytes::mac_words,
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, ParseError, V4, V6, is_mapped},
-    wire::layout::eth,
-    wire::packet::{Frame, ethertype, macs_in_words},
-    wire::previous_owners::PreviousOwners,
+    lb::select::{choose, choose_plain},
+    nat::snat_port::{is_response, may_be_response},
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, ParseError, V4, V6},
+    wire::packet::{Frame, ethertype},
+    wire::protocol::{Protocol, TCP, UDP, frontend_index},
 };
 
-/// Decides on a packet from the uplink.
+/// Decides on a packet from the uplink, or leaves it to [`general_xdp`].
 #[inline(always)] // the program's body: a call would cost and gain nothing
 pub fn ingress_xdp<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
-    let mut add = Counter { packets: 1, bytes: packet.length().into() };
-    let (verdict, reason) = match ethertype(packet) {
-        ETHERTYPE_IPV4 => decide::<V4, _, _>(packet, tables, &mut add),
-        ETHERTYPE_IPV6 => decide::<V6, _, _>(packet, tables, &mut add),
-        _ => (Verdict::PASS, Reason::XdpForeign),
+    match ethertype(packet) {
+        ETHERTYPE_IPV4 => shortcut::<V4, _, _>(packet, tables),
+        ETHERTYPE_IPV6 => shortcut::<V6, _, _>(packet, tables),
+        _ => pass(packet, Reason::XdpForeign, tables),
+    }
+}
+
+/// Decides on any request, and passes all other packets.
+#[inline(always)] // as above
+pub fn general_xdp<P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    match ethertype(packet) {
+        ETHERTYPE_IPV6 => request::<V6, _, _>(packet, tables),
+        _ => request::<V4, _, _>(packet, tables),
+    }
+}
+
+#[inline(always)]
+fn shortcut<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    // Each protocol gets code of its own, in which the compiler knows it.
+    let verdict = match F::protocol(packet) {
+        Some(TCP) => plain_request::<F, _, _>(packet, Protocol::Tcp, tables),
+        Some(UDP) => {
+            let add = weight(packet);
+            if return_reply::<F, _, _>(packet, tables).is_some() {
+                tables.count(Reason::XdpReturned, add);
+                return Verdict::TRANSMIT;
+            }
+            plain_request::<F, _, _>(packet, Protocol::Udp, tables)
+        }
+        _ => None,
     };
-    tables.count(reason, add);
+    verdict.unwrap_or(Verdict::GENERAL_XDP)
+}
+
+/// `None`, with nothing changed or counted, for a packet that the second program must decide.
+#[inline(always)]
+fn plain_request<F: Family, P: Frame, T: Tables>(
+    packet: &mut P,
+    protocol: Protocol,
+    tables: &T,
+) -> Option<Verdict> {
+    let ip = &Ip { protocol, ..F::parse(packet).ok()? };
+    let frontend = tables.frontend(frontend_index(protocol, ip.destination_port))?;
+    if frontend.service == 0 {
+        // The tunnel's port is no frontend's.
+        if protocol == Protocol::Tcp && return_tagged(packet, ip, tables).is_some() {
+            tables.count(Reason::BypassReturned, weight(packet));
+            return Some(Verdict::TRANSMIT);
+        }
+        return Some(pass(packet, Reason::XdpForeign, tables));
+    }
+    if protocol == Protocol::Udp && may_be_response(ip, tables) {
+        return None;
+    }
+    let config = tables.config()?;
+    let choice = choose_plain(ip, frontend, config, packet, tables)?;
+    match send(packet, ip, &choice, config, tables) {
+        Ok(()) => Some(Verdict::TRANSMIT),
+        Err(Reason::XdpLocal) => Some(pass(packet, Reason::XdpLocal, tables)),
+        Err(Reason::XdpEncrypted) => Some(pass(packet, Reason::XdpEncrypted, tables)),
+        Err(Reason::XdpRefused) => {
+            tables.count(Reason::XdpRefused, weight(packet));
+            Some(Verdict::DROP)
+        }
+        Err(_) => None,
+    }
+}
+
+#[inline(always)]
+fn request<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdict {
+    let ip = match F::parse(packet) {
+        Ok(ip) => ip,
+        Err(error) => return pass(packet, unparsed(error), tables),
+    };
+    let chosen = choose(&ip, Origin::NetworkAtXdp, packet, || is_response(&ip, tables), tables);
+    let (verdict, reason) = match chosen {
+        // No wire leads to the loopback's address, which serves the host's own clients.
+        Ok(_) if F::is_host_local(ip.destination) => (Verdict::PASS, Reason::XdpForeign),
+        Ok(choice) => match tables.config() {
+            Some(config) => match send(packet, &ip, &choice, config, tables) {
+                Ok(()) => return Verdict::TRANSMIT,
+                Err(Reason::XdpRefused) => (Verdict::DROP, Reason::XdpRefused),
+                Err(reason) => (Verdict::PASS, reason),
+            },
+            None => (Verdict::PASS, Reason::NoConfig),
+        },
+        Err(Miss::Foreign) => (Verdict::PASS, Reason::XdpForeign),
+        Err(Miss::NotAllowed) => (Verdict::DROP, Reason::XdpNotAllowed),
+        Err(Miss::Denied) => (Verdict::DROP, Reason::XdpDenied),
+        Err(Miss::OverRate) => (Verdict::DROP, Reason::XdpRateLimited),
+        Err(Miss::OverClientRate) => (Verdict::DROP, Reason::XdpClientRateLimited),
+        Err(Miss::Uncharged) => (Verdict::PASS, Reason::XdpMetered),
+        Err(Miss::NoBackend) => (Verdict::PASS, Reason::XdpNoBackend),
+        Err(Miss::Unreachable) => (Verdict::PASS, Reason::XdpUnreachable),
+        Err(Miss::Health) => (Verdict::PASS, Reason::XdpHealth),
+    };
+    tables.count(reason, weight(packet));
     verdict
 }
 
 #[inline(always)]
-fn decide<F: Family, P: Frame, T: Tables>(
-    packet: &mut P,
-    tables: &T,
-    add: &mut Counter,
-) -> (Verdict, Reason) {
-    match forward::<F, _, _>(packet, tables) {
-        Ok(sent) => {
-            *add = sent.add;
-            tables.count_service(sent.service, sent.add);
-            (Verdict::TRANSMIT, Reason::XdpForwarded)
-        }
-        // The tunnel's port is no frontend's.
-        Err((_, Reason::XdpForeign)) if return_reply::<F, _, _>(packet, tables).is_some() => {
-            (Verdict::TRANSMIT, Reason::XdpReturned)
-        }
-        Err((_, Reason::XdpForeign)) if return_tagged::<F, _, _>(packet, tables).is_some() => {
-            (Verdict::TRANSMIT, Reason::BypassReturned)
-        }
-        Err(decided) => decided,
+const fn unparsed(error: ParseError) -> Reason {
+    match error {
+        ParseError::Foreign => Reason::XdpForeign,
+        ParseError::Malformed => Reason::XdpMalformed,
+        ParseError::Options => Reason::XdpOptions,
+        ParseError::Fragment => Reason::XdpFragment,
     }
-}
-
-/// A packet that is on its way.
-struct Sent {
-    service: u16,
-    add: Counter,
 }
 
 #[inline(always)]
-fn forward<F: Family, P: Frame, T: Tables>(
-    packet: &mut P,
-    tables: &T,
-) -> Result<Sent, (Verdict, Reason)> {
-    let ip = match F::parse(packet) {
-        Ok(ip) => ip,
-        Err(ParseError::Foreign) => return Err((Verdict::PASS, Reason::XdpForeign)),
-        Err(ParseError::Malformed) => return Err((Verdict::PASS, Reason::XdpMalformed)),
-        Err(ParseError::Options) => return Err((Verdict::PASS, Reason::XdpOptions)),
-        Err(ParseError::Fragment) => return Err((Verdict::PASS, Reason::XdpFragment)),
-    };
-    let choice =
-        match choose(&ip, Origin::NetworkAtXdp, packet, || is_response(&ip, tables), tables) {
-            // No wire leads to the loopback's address, which serves the host's own clients.
-            Ok(_) if F::is_host_local(ip.destination) => {
-                return Err((Verdict::PASS, Reason::XdpForeign));
-            }
-            Ok(choice) => choice,
-            Err(Miss::Foreign) => return Err((Verdict::PASS, Reason::XdpForeign)),
-            Err(Miss::NotAllowed) => return Err((Verdict::DROP, Reason::XdpNotAllowed)),
-            Err(Miss::Denied) => return Err((Verdict::DROP, Reason::XdpDenied)),
-            Err(Miss::OverRate) => return Err((Verdict::DROP, Reason::XdpRateLimited)),
-            Err(Miss::OverClientRate) => return Err((Verdict::DROP, Reason::XdpClientRateLimited)),
-            Err(Miss::Uncharged) => return Err((Verdict::PASS, Reason::XdpMetered)),
-            Err(Miss::NoBackend) => return Err((Verdict::PASS, Reason::XdpNoBackend)),
-            Err(Miss::Unreachable) => return Err((Verdict::PASS, Reason::XdpUnreachable)),
-            Err(Miss::Health) => return Err((Verdict::PASS, Reason::XdpHealth)),
-        };
-    let Some(config) = tables.config() else {
-        return Err((Verdict::PASS, Reason::NoConfig));
-    };
-    if config.node == 0 {
-        return Err((Verdict::PASS, Reason::NoConfig));
-    }
-    let Choice { service, hash, slot, backend, marks, .. } = choice;
-    if backend.node == config.node {
-        return Err((Verdict::PASS, Reason::XdpLocal));
-    }
-    if config.encryption & SENDS_ENCRYPTED != 0 {
-        return Err((Verdict::PASS, Reason::XdpEncrypted));
-    }
-    let Some(node) = tables.node(backend.node) else {
-        return Err((Verdict::PASS, Reason::XdpNoNextHop));
-    };
-    // No interface has index 0, which stands for a next hop that is not known.
-    if node.ifindex != packet.interface() {
-        return Err((Verdict::PASS, Reason::XdpNoNextHop));
-    }
-    let owners = PreviousOwners { ingress_marks: marks, ..PreviousOwners::in_slot(slot) };
-    let macs_inside = [mac_words(&backend.mac), owners.words()];
-    let is_ipv4 = is_mapped(&node.address);
-    let room = if is_ipv4 { OVERHEAD } else { OVERHEAD_IPV6 };
-    if node.mtu == 0 || !is_ipv4 && !has_checksum(packet, &ip) {
-        return Err((Verdict::PASS, Reason::XdpNoNextHop));
-    }
-    if ip.length + room > node.mtu.min(u16::MAX.into()) {
-        return Err((Verdict::PASS, Reason::XdpTooBig));
-    }
-    // A flooded or mirrored frame is another host's: a copy would reach the task twice.
-    if macs_in_words(packet).is_none_or(|[to, _]| to != mac_words(&node.source)) {
-        return Err((Verdict::PASS, Reason::XdpOtherHost));
-    }
-    if !packet.grow(room) {
-        return Err((Verdict::PASS, Reason::XdpNoRoom));
-    }
-    let (outer, refused) = (Outer::of(&ip, VNI_INGRESS), (Verdict::DROP, Reason::XdpRefused));
-    if is_ipv4 {
-        put_inner_macs::<V4, _>(packet, macs_inside).ok_or(refused)?;
-        let id = tables.ip_id(hash % IP_IDS_MAX, 1);
-        outer.for_ipv4_node(packet, (hash, id), node, config).ok_or(refused)?;
-    } else {
-        put_inner_macs::<V6, _>(packet, macs_inside).ok_or(refused)?;
-        outer.for_ipv6_node::<F, _>(packet, hash, node, config).ok_or(refused)?;
-    }
-    Ok(Sent { service, add: Counter { packets: 1, bytes: u64::from(eth::BYTES + ip.length) } })
+fn pass<P: Frame, T: Tables>(packet: &P, reason: Reason, tables: &T) -> Verdict {
+    tables.count(reason, weight(packet));
+    Verdict::PASS
+}
+
+#[inline(always)]
+fn weight<P: Frame>(packet: &P) -> Counter {
+    Counter { packets: 1, bytes: packet.length().into() }
 }

@@ -14,5 +14,6 @@ pub(crate) mod names_tc;
 pub(crate) mod overlay_tc;
 pub(crate) mod own_address;
 pub(crate) mod reply_xdp;
+pub(crate) mod request_xdp;
 pub(crate) mod sender;
 pub(crate) mod task_tc;

@@ -7,7 +7,7 @@
 
 use crate::{
     abi::{
-        ANYCAST, ARRIVED, Address, BY_CLIENT_ADDRESS, Backend, Frontend, HAS_LOCAL_RING,
+        ANYCAST, ARRIVED, Address, BY_CLIENT_ADDRESS, Backend, Config, Frontend, HAS_LOCAL_RING,
         LEFT_TO_HOST, NODE_LOCAL, PREVIOUS_OWNERS, PRIVATE, SERVES, Slot, ring_key,
     },
     hash,
@@ -23,6 +23,9 @@ use crate::{
 
 /// The first two bits of a QUIC packet after the handshake (RFC 9000, section 17.3).
 const QUIC_SHORT_HEADER: u8 = 0b01;
+
+/// The flags of a slot for which [`steer`] has work.
+const STEERED: u64 = Slot::PINNED | Slot::MOVED;
 
 /// What only some choices need to know of a packet.
 pub trait Details {
@@ -130,20 +133,55 @@ pub fn choose<'t, F: Family, T: LbTables>(
     } else {
         Slot::new(sole, [0; PREVIOUS_OWNERS]).with(Slot::SOLE)
     };
-    // Number 0, an empty ring's, is never taken: its entry is free like that of one who left.
-    let backend = tables.backend(slot.backend()).ok_or(Miss::NoBackend)?;
-    if backend.node == 0 {
-        return Err(Miss::NoBackend);
-    }
-    // It is refused, and the client comes back by IPv4 at once.
-    if !F::reaches(backend) {
-        return Err(Miss::NoBackend);
-    }
+    let backend = usable_backend::<F, _>(slot, tables).ok_or(Miss::NoBackend)?;
     // Other nodes' own clients may have the same source, such as a load balancer's address.
     const { assert!(PRIVATE == NODE_LOCAL as u32) };
     let marks = if origin.is_local() { NODE_LOCAL } else { (own & PRIVATE) as u8 };
     let marks = marks & backend.links.marks;
     Ok(Choice { service, target_port, hash, ring, slot, backend, marks })
+}
+
+/// What [`choose`] gives for a packet from the network that needs none of its rare steps; `None`
+/// for every other packet. The caller has ruled out a response to a task's egress flow.
+#[inline(always)]
+pub(crate) fn choose_plain<'t, F: Family, T: LbTables>(
+    ip: &Ip<F>,
+    &Frontend { service, target_port, backend: sole, flags }: &Frontend,
+    config: &Config,
+    details: &impl Details,
+    tables: &'t T,
+) -> Option<Choice<'t>> {
+    (sole | flags == 0 && !F::is_host_local(ip.destination)).then_some(())?;
+    let address = F::wide(ip.destination);
+    if config.flags_of(&address).is_none() {
+        let own = tables.own_address(&address)?;
+        (own & (SERVES | ARRIVED | PRIVATE) == SERVES).then_some(())?;
+    }
+    let (ring, hash) = ring_and_hash(ip, service, (0, 0));
+    let mut slot = tables.slot(ring, hash)?;
+    if slot.has(STEERED) {
+        core::hint::cold_path();
+        // Slots count as moved for minutes after each update, and TCP needs no pin for that.
+        (ip.protocol == Protocol::Tcp && !slot.has(Slot::PINNED)).then_some(())?;
+        if details.opens(ip) {
+            slot = for_syn(slot);
+        }
+    }
+    let backend = usable_backend::<F, _>(slot, tables)?;
+    Some(Choice { service, target_port, hash, ring, slot, backend, marks: 0 })
+}
+
+/// A SYN may be a retransmission, whose first copy has reached a moved slot's previous owner.
+#[inline(always)]
+const fn for_syn(slot: Slot) -> Slot {
+    slot.with((slot.0 & Slot::MOVED) * (Slot::SEARCH / Slot::MOVED))
+}
+
+#[inline(always)]
+fn usable_backend<F: Family, T: LbTables>(slot: Slot, tables: &T) -> Option<&Backend> {
+    // Number 0, an empty ring's, is never taken: its entry is free like that of one who left. A
+    // client that the backend's family does not reach is refused, and comes back by IPv4 at once.
+    tables.backend(slot.backend()).filter(|backend| backend.node != 0 && F::reaches(backend))
 }
 
 /// * `flags`, `own` - those of the frontend and of the address; 0 for a virtual IP.
@@ -168,15 +206,12 @@ pub(crate) fn steer<F: Family, T: LbTables>(
     is_new: impl FnOnce() -> bool,
     tables: &T,
 ) -> Slot {
-    if !slot.has(Slot::PINNED | Slot::MOVED) {
+    if !slot.has(STEERED) {
         return slot;
     }
     core::hint::cold_path();
     let (slot, packet) = match ip.protocol {
-        // It may be a retransmission, whose first copy has reached the slot's previous owner.
-        Protocol::Tcp if is_new() => {
-            (slot.with((slot.0 & Slot::MOVED) * (Slot::SEARCH / Slot::MOVED)), Steered::Syn)
-        }
+        Protocol::Tcp if is_new() => (for_syn(slot), Steered::Syn),
         Protocol::Tcp => (slot, Steered::Segment),
         Protocol::Udp if ip.is_plain => (slot, Steered::Datagram),
         Protocol::Udp => (slot, Steered::Fragment),

@@ -409,8 +409,14 @@ pub(crate) fn response_key<F: Family>(ip: &Ip<F>) -> SnatKey {
 /// Whether a packet for a published port responds to what a task has sent from there.
 #[inline(always)]
 pub(crate) fn is_response<F: Family, T: NatTables>(ip: &Ip<F>, tables: &T) -> bool {
-    tables.is_marked(Mark::Snat, ip.destination_port)
+    may_be_response(ip, tables)
         && answered_task::<F, _>(&response_key(ip), ip.destination, tables).is_some()
+}
+
+/// Whether a task has ever sent from that port.
+#[inline(always)]
+pub(crate) fn may_be_response<F: Family, T: NatTables>(ip: &Ip<F>, tables: &T) -> bool {
+    tables.is_marked(Mark::Snat, ip.destination_port)
 }
 
 /// Whether a packet is an external backend's, for a port that is bound.

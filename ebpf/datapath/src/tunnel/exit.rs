@@ -3,10 +3,9 @@
 use crate::{
     Action, Reason, Skb, Verdict,
     abi::{Config, DIRECT_BY_UPLINK, DIRECT_RETURN, Node, SEVERAL_UPLINKS},
-    hash::halves,
     node::TaskTables,
-    tunnel::{TunnelTables, next_hop},
-    wire::bytes::put,
+    tunnel::TunnelTables,
+    tunnel::next_hop::{self, Route},
     wire::ip::Family,
     wire::layout::eth,
     wire::packet::{ANSWER, LOOPBACK, put_macs},
@@ -53,24 +52,19 @@ pub(crate) fn by_cached_hop<F: Family, P: Skb, T: TunnelTables>(
     let Verdict { action: Action::Neighbour, interface } = verdict else { return verdict };
     let now = tables.milliseconds();
     let Some([source, destination]) = F::addresses(packet) else { return verdict };
-    let ([a, b], [c, d]) = (halves(&F::wide(source)), halves(&F::wide(destination)));
-    let addresses = [a, b, c, d];
-    let is_cached = tables.with_next_hop(
-        next_hop::index(&addresses),
+    let (source, destination) = (F::wide(source), F::wide(destination));
+    let route = Route::of::<F, _>([&source, &destination], interface, (config, now), tables);
+    let look_up = || packet.neighbour(config.vxlan, &route.query::<F>(), interface);
+    let macs = tables.with_next_hop(
+        route.index(),
         #[inline(always)]
-        |entry| {
-            let look_up = || packet.neighbour::<F>(config.vxlan, interface);
-            let Some([a, b, c]) = next_hop::macs(entry, (&addresses, interface), now, look_up)
-            else {
-                return false;
-            };
-            let Some(head) = packet.head_mut::<{ eth::TYPE }>() else { return false };
-            put(head, eth::DESTINATION, (u64::from(a) | u64::from(b) << 32).to_le_bytes());
-            put(head, size_of::<u64>(), c.to_le_bytes());
-            true
-        },
+        |entry| next_hop::in_tc(entry, &route, now, look_up),
     );
-    if is_cached { Verdict::redirect(interface) } else { verdict }
+    let (Some(macs), Some(head)) = (macs, packet.head_mut::<{ eth::LEN }>()) else {
+        return verdict;
+    };
+    next_hop::write(head, macs);
+    Verdict::redirect(interface)
 }
 
 /// The uplink by which a reply, which has its frontend's address by now, may leave straight to its

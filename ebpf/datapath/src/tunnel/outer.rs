@@ -95,13 +95,15 @@ impl Outer {
         let first = u32::from(ipv4::NO_OPTIONS) << 24
             | u32::from(self.congestion) << 16
             | (self.length + OVERHEAD);
-        let id = u32::from(id) << 16;
-        let sum = checksum::of_header([first, id, HOPS_AND_UDP, source, destination]);
-        put(header, ipv4::VERSION, first.to_be_bytes());
-        put(header, ipv4::ID, id.to_be_bytes());
-        put(header, ipv4::TTL, (HOPS_AND_UDP | u32::from(sum)).to_be_bytes());
-        put(header, ipv4::SOURCE, source.to_be_bytes());
-        put(header, ipv4::DESTINATION, destination.to_be_bytes());
+        // The sum does not depend on the byte order, so it is taken of the words as they are sent.
+        let words = [first, u32::from(id) << 16, HOPS_AND_UDP, source, destination].map(u32::to_be);
+        let [first, id, hops, source, destination] = words;
+        put(header, ipv4::VERSION, first.to_ne_bytes());
+        put(header, ipv4::ID, id.to_ne_bytes());
+        put(header, ipv4::TTL, hops.to_ne_bytes());
+        put(header, ipv4::CHECKSUM, checksum::of_header(words).to_ne_bytes());
+        put(header, ipv4::SOURCE, source.to_ne_bytes());
+        put(header, ipv4::DESTINATION, destination.to_ne_bytes());
         Some(())
     }
 

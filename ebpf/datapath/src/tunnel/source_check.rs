@@ -30,7 +30,16 @@ pub(crate) fn named_node<'t, O: Family, P: Packet, T: TunnelTables>(
     if O::protocol(packet)? != UDP {
         return None;
     }
-    let config = tables.config()?;
+    named_node_with::<O, _, _>(packet, tables.config()?, tables)
+}
+
+/// The same for a datagram, where the configuration is at hand.
+#[inline(always)]
+pub(crate) fn named_node_with<'t, O: Family, P: Packet, T: TunnelTables>(
+    packet: &P,
+    config: &Config,
+    tables: &'t T,
+) -> Option<&'t Node> {
     let (_, port, destination) = O::destination_port(packet)?;
     // By IPv6, an IPv4-mapped source would pass for that IPv4 node.
     let is_plain = match O::IS_IPV6 {

@@ -4,6 +4,7 @@ use crate::{
     abi::{Address, NextHop, Node},
     bypass::BypassTables,
     node::NodeTables,
+    tunnel::next_hop::Macs,
     word::Word,
 };
 
@@ -25,6 +26,14 @@ pub trait TunnelTables: NodeTables + BypassTables {
     /// An entry of `OTHER_MACS`; see [`other_macs`](super::other_macs).
     fn other_mac(&self, index: u32) -> Option<&[impl Word<u64>; 2]>;
 
-    /// Lends out this CPU's entry of `NEXT_HOPS`; false without one.
-    fn with_next_hop(&self, index: u32, visit: impl FnOnce(&mut NextHop) -> bool) -> bool;
+    /// The [class](crate::abi::RouteClasses) of the addresses that begin with two bytes. Both are
+    /// little-endian numbers.
+    fn route_class(&self, is_ipv6: bool, prefix: u16) -> u16;
+
+    /// Lends out this CPU's entry of `NEXT_HOPS`.
+    fn with_next_hop(
+        &self,
+        index: u32,
+        visit: impl FnOnce(&mut NextHop) -> Option<Macs>,
+    ) -> Option<Macs>;
 }

@@ -48,10 +48,9 @@ pub const fn changes(difference: u32) -> bool {
 pub const fn of_header(header: [u32; 5]) -> u16 {
     let [a, b, c, d, e] = header;
     let sum = a as u64 + b as u64 + c as u64 + d as u64 + e as u64;
-    // At most five carries: half a word holds what the first fold leaves.
-    let sum = (sum & 0xffff_ffff) + (sum >> 32);
-    let sum = (sum & 0xffff) + (sum >> 16 & 0xffff) + (sum >> 32);
-    !fold((sum & 0xffff_ffff) as u32)
+    // Each addition to a rotation of itself folds the halves with their carry, into the upper one.
+    let sum = (sum.wrapping_add(sum.rotate_left(32)) >> 32) as u32;
+    !((sum.wrapping_add(sum.rotate_left(16)) >> 16) as u16)
 }
 
 /// Sum of the two halves of an IPv4 address.

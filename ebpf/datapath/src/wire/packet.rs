@@ -76,8 +76,6 @@ pub struct RouteQuery {
     pub source: Address,
     /// Its destination address.
     pub destination: Address,
-    /// Bytes of the IP packet, as its header has room for.
-    pub length: u32,
     /// Type of its frame.
     pub ethertype: u16,
 }
@@ -90,12 +88,52 @@ pub trait Frame: Packet {
     /// Takes `bytes` off its beginning; false when it has no more than these.
     fn shrink(&mut self, bytes: u32) -> bool;
 
-    /// Destination and source MAC of a packet that the kernel's routes lead out of the interface
-    /// that it came in by; `None` where they lead elsewhere, the next hop is not known, or it is
-    /// too big for the way.
+    /// The first twelve bytes of a frame that the kernel's routes lead out of the interface that
+    /// this one came in by; `None` where they lead elsewhere, or the next hop is not known.
     ///
     /// * `from` - index of the interface that the kernel takes it to come from.
-    fn next_hop(&self, from: u32, way: &RouteQuery) -> Option<[Mac; 2]>;
+    fn next_hop(&self, from: u32, way: &RouteQuery) -> Option<[u32; 3]>;
+}
+
+/// The first bytes of a packet. Their bounds were checked once, so each access is free.
+pub(crate) struct Head<'a, const LEN: usize> {
+    bytes: &'a mut [u8; LEN],
+    interface: u32,
+}
+
+impl<'a, const LEN: usize> Head<'a, LEN> {
+    /// `None` if the packet is shorter.
+    #[inline(always)]
+    pub(crate) fn of(packet: &'a mut impl Packet) -> Option<Self> {
+        Some(Self { interface: packet.interface(), bytes: packet.head_mut()? })
+    }
+}
+
+impl<const LEN: usize> Packet for Head<'_, LEN> {
+    #[inline(always)]
+    fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
+        self.bytes.get(at..)?.first_chunk()
+    }
+
+    #[inline(always)]
+    fn bytes_mut<const N: usize>(&mut self, at: usize) -> Option<&mut [u8; N]> {
+        self.bytes.get_mut(at..)?.first_chunk_mut()
+    }
+
+    #[inline(always)]
+    fn holds(&self, bytes: u32) -> bool {
+        bytes <= self.length()
+    }
+
+    #[inline(always)]
+    fn length(&self) -> u32 {
+        u32::try_from(LEN).unwrap_or(u32::MAX)
+    }
+
+    #[inline(always)]
+    fn interface(&self) -> u32 {
+        self.interface
+    }
 }
 
 /// The frame's type; 0 of a packet too short for one. No `Option`, which programs take apart by

@@ -9,10 +9,10 @@ use aya_ebpf::{
 use shoal_datapath::{
     abi::{
         Address, CEDED, IP_IDS_MAX, NEXT_HOPS_MAX, NODES_MAX, NextHop, Node, OTHER_MAC_WAYS,
-        SLOW_PATHS_MAX, node_hint,
+        ROUTE_CLASSES_ENTRIES, RouteClasses, SLOW_PATHS_MAX, node_hint,
     },
     respond::RespondTables,
-    tunnel::{TunnelTables, ip_id::take_ids},
+    tunnel::{TunnelTables, ip_id::take_ids, next_hop::Macs},
     word::Word,
 };
 
@@ -38,6 +38,8 @@ static OTHER_MACS: Array<[u64; 2], { (NODES_MAX * OTHER_MAC_WAYS) as usize }> = 
 static IP_IDS: PerCpuArray<[u32; IP_IDS_MAX as usize], 1> = PerCpuArray::new();
 #[btf_map]
 static NEXT_HOPS: PerCpuArray<NextHop, { NEXT_HOPS_MAX as usize }> = PerCpuArray::new();
+#[btf_map]
+static ROUTE_CLASSES: Array<RouteClasses, { ROUTE_CLASSES_ENTRIES as usize }> = Array::new();
 
 impl TunnelTables for Maps {
     #[inline(always)]
@@ -79,11 +81,19 @@ impl TunnelTables for Maps {
     }
 
     #[inline(always)]
-    fn with_next_hop(&self, index: u32, visit: impl FnOnce(&mut NextHop) -> bool) -> bool {
-        // The test bed has no routes.
-        let Some(entry) = NEXT_HOPS.get_ptr_mut(index).filter(|_| TEST.load() != 1) else {
-            return false;
-        };
+    fn route_class(&self, is_ipv6: bool, prefix: u16) -> u16 {
+        let classes = ROUTE_CLASSES.get(u32::from(is_ipv6) << 8 | u32::from(prefix & 0xff));
+        classes.map_or(0, |classes| classes[usize::from(prefix >> 8)])
+    }
+
+    #[inline(always)]
+    fn with_next_hop(
+        &self,
+        index: u32,
+        visit: impl FnOnce(&mut NextHop) -> Option<Macs>,
+    ) -> Option<Macs> {
+        // The test bed has one entry.
+        let entry = NEXT_HOPS.get_ptr_mut(if TEST.load() == 1 { 0 } else { index })?;
         // SAFETY: this CPU's value, which nobody else uses meanwhile.
         visit(unsafe { &mut *entry })
     }

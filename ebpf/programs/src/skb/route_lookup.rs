@@ -11,28 +11,12 @@ use super::Skb;
 use crate::routes::{FibLookup, address_link, has_other_routes};
 
 impl Skb {
-    #[inline(never)] // a lookup takes 64 bytes of stack
-    pub(super) fn find_neighbour<F: Family>(
-        self,
-        from: u32,
-        interface: u32,
-        macs: &mut [u32; 3],
-    ) -> bool {
-        let Some(mut lookup) = self.route_query::<F>(from) else { return false };
-        let is_found = lookup.ask(&self.ctx) == 0 && lookup.interface == interface;
-        *macs = lookup.mac_words();
-        is_found
-    }
-
     /// A route lookup for the packet's addresses.
     #[inline(always)]
     fn route_query<F: Family>(&self, from: u32) -> Option<FibLookup> {
         let [source, destination] = F::addresses(self)?;
         let (source, destination) = (F::wide(source), F::wide(destination));
-        Some(FibLookup::of(
-            &RouteQuery { source, destination, length: 0, ethertype: F::ETHERTYPE },
-            from,
-        ))
+        Some(FibLookup::of(&RouteQuery { source, destination, ethertype: F::ETHERTYPE }, from))
     }
 
     /// Whether a route may lead to the packet's destination by another than the default uplink.

@@ -4,7 +4,8 @@ use shoal_datapath::abi::{
     BIG_RING_SIZE, Frontend, NO_PREVIOUS_OWNERS, RING_SIZE, Slot, VNI_INGRESS,
 };
 use shoal_datapath::wire::ip::mapped;
-use shoal_datapath::wire::protocol::Protocol;
+use shoal_datapath::wire::previous_owners::PreviousOwners;
+use shoal_datapath::wire::protocol::{Protocol, SYN};
 use shoal_datapath::{Reason, Verdict, hash};
 
 use super::super::{Case, Hook, host::FIRST_PART, packet::Packet, packet::frame, world::*};
@@ -50,6 +51,11 @@ fn ring(size: usize, service: u16, [client, others]: [u32; 2]) -> Vec<Slot> {
     ring
 }
 
+fn has_moved(world: &mut World) {
+    let slot = Slot::new(REMOTE_BACKEND, [0; 2]).with(Slot::MOVED);
+    world.rings.insert(REMOTE_SERVICE, vec![slot; RING_SIZE].into());
+}
+
 #[allow(clippy::too_many_lines, reason = "a table, one entry per case")]
 pub fn cases() -> Vec<Case> {
     let tcp = request(8080);
@@ -63,6 +69,11 @@ pub fn cases() -> Vec<Case> {
         forwarded(
             "a UDP checksum of zero stays zero",
             &from_client().udp_without_checksum(40_000, 5353).payload(b"?"),
+        ),
+        passed(
+            "an IPv4-mapped destination is not the node's IPv4 address",
+            &tcp.clone().ipv6(beside(CLIENT), HERE.to_ipv6_mapped()),
+            Reason::XdpForeign,
         ),
         forwarded("an empty datagram is whole", &from_client().udp(40_000, 5353)),
         forwarded("hops left stay as they are", &tcp.clone().hops(1)),
@@ -107,6 +118,14 @@ pub fn cases() -> Vec<Case> {
             let ring = ring(RING_SIZE, REMOTE_SERVICE, [LOCAL_BACKEND, REMOTE_BACKEND]);
             world.rings.insert(REMOTE_SERVICE, ring.into());
         }),
+        forwarded("a segment in a moved slot is not marked", &tcp).when(has_moved),
+        {
+            let syn = from_client().tcp_with(SYN, 40_000, 8080);
+            let marked = PreviousOwners { open_only: true, ..PreviousOwners::default() }.to_mac();
+            forwarded("a SYN in a moved slot leaves with a mark", &syn)
+                .when(has_moved)
+                .becomes(&encapsulated(&syn, marked, REMOTE_SERVICE, 0))
+        },
         to_big("a big service's packet goes by its own ring"),
         to_big("only the part of a slot that has the client's hash is asked").when(|world| {
             let ring = ring(BIG_RING_SIZE, BIG_SERVICE, [REMOTE_BACKEND, LOCAL_BACKEND]);

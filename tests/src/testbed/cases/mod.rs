@@ -97,6 +97,7 @@ pub fn all() -> Vec<Case> {
         large_pings::cases(),
         ipv6_underlay::cases(),
         other_macs::cases(),
+        reply_xdp::next_hops(),
         bypass::cases(),
         heartbeats::cases(),
         path_test::cases(),

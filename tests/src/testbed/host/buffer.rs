@@ -1,12 +1,12 @@
 //! A packet in a vector.
 
-use shoal_datapath::abi::{Address, Config, Mac};
+use shoal_datapath::abi::{Address, Config};
 use shoal_datapath::tunnel::outer::overhead;
 use shoal_datapath::wire::ip::{Family, V4, mapped, unmapped};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Frame, Packet, RouteQuery, Skb, Tunnel};
 
-use crate::testbed::world::INTERFACE;
+use crate::testbed::world::{INTERFACE, mac_words};
 use crate::testbed::{Case, Context, Hook};
 
 /// Bytes in the first part of a packet of several pages, in XDP's test runs on x86.
@@ -98,8 +98,8 @@ impl Frame for Buffer {
         true
     }
 
-    fn next_hop(&self, _from: u32, _way: &RouteQuery) -> Option<[Mac; 2]> {
-        self.context.next_hop
+    fn next_hop(&self, _from: u32, _way: &RouteQuery) -> Option<[u32; 3]> {
+        self.context.next_hop.map(mac_words)
     }
 }
 
@@ -154,7 +154,7 @@ impl Skb for Buffer {
 
     fn set_hash(&mut self, _hash: u32) {}
 
-    fn neighbour<F: Family>(&self, _from: u32, _interface: u32) -> Option<[u32; 3]> {
+    fn neighbour(&self, _from: u32, _way: &RouteQuery, _interface: u32) -> Option<[u32; 3]> {
         None
     }
 

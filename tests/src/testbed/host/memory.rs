@@ -448,9 +448,19 @@ impl TunnelTables for Memory<'_> {
         self.other_macs.get(index as usize)
     }
 
-    fn with_next_hop(&self, _index: u32, _visit: impl FnOnce(&mut NextHop) -> bool) -> bool {
+    fn route_class(&self, is_ipv6: bool, prefix: u16) -> u16 {
         self.spend(1, 0);
-        false
+        let class = self.world.route_classes.get(&(is_ipv6, prefix.to_le_bytes()));
+        class.copied().map_or(0, u16::from_le_bytes)
+    }
+
+    fn with_next_hop(
+        &self,
+        _index: u32,
+        visit: impl FnOnce(&mut NextHop) -> Option<[u32; 3]>,
+    ) -> Option<[u32; 3]> {
+        self.spend(1, 0);
+        visit(&mut { self.world.next_hop })
     }
 
     fn slow_path(&self, index: u32) -> u32 {

@@ -78,6 +78,17 @@ pub fn stage(case: &Case) -> Option<Stage> {
     stage_in(run_hook(case.hook, &mut Buffer::of(case), &Memory::new(&case.world)))
 }
 
+/// Whether XDP's first program decides on a case's packet by itself.
+pub fn takes_shortcut(case: &Case) -> bool {
+    run_hook(case.hook, &mut Buffer::of(case), &Memory::new(&case.world)) != Verdict::GENERAL_XDP
+}
+
+/// The verdict and the bytes that XDP's second program makes of a case's packet.
+pub fn by_general_xdp(case: &Case) -> (Verdict, Vec<u8>) {
+    let mut packet = Buffer::of(case);
+    (shoal_datapath::general_xdp(&mut packet, &Memory::new(&case.world)), packet.bytes)
+}
+
 /// How often a case's hook reads a table, and how often it calls a search or writes a flow.
 pub fn cost(case: &Case) -> [u32; 2] {
     let tables = Memory::new(&case.world);
@@ -104,6 +115,9 @@ fn run_programs(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict
     let mut verdict = run_hook(hook, packet, tables);
     if verdict == Verdict::FRAMED {
         verdict = shoal_datapath::ingress_tc(packet, tables);
+    }
+    if verdict == Verdict::GENERAL_XDP {
+        return shoal_datapath::general_xdp(packet, tables);
     }
     for _ in 0..TAIL_CALLS {
         let Some(stage) = stage_in(verdict) else { return verdict };

@@ -9,7 +9,7 @@ use aya::maps::{Array, ArrayOfMaps, HashMap, MapData, PerCpuValues};
 use aya::util::nr_cpus;
 use shoal_datapath::abi::{
     BIG_RING_SIZE, BoundKey, CachedEndpoint, Client, Config, Counter, EndpointKey, Frontend, Mac,
-    RING_SIZE, Ring, maps, node_hint,
+    RING_SIZE, Ring, RouteClasses, maps, node_hint,
 };
 use shoal_datapath::wire::protocol::frontend_index;
 
@@ -55,6 +55,7 @@ impl Loaded {
         };
         self.fill_array(maps::NODE_HINTS, &hints(&old), &hints(world))?;
         self.fill_array(maps::SLOW_PATHS, &old.slow_paths, &world.slow_paths)?;
+        self.fill_next_hops(&old, world)?;
         let key = |mac: &Mac| EndpointKey { mac: *mac, pad: [0; 2] };
         let endpoints = world.endpoints.iter().map(|(mac, endpoint)| (key(mac), *endpoint));
         self.fill_hash(maps::ENDPOINTS, endpoints)?;
@@ -87,6 +88,21 @@ impl Loaded {
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
         self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
         self.clear_counters(services(&old).chain(services(world)))
+    }
+
+    fn fill_next_hops(&mut self, old: &World, world: &World) -> Result<()> {
+        let mut classes = self.array::<RouteClasses>(maps::ROUTE_CLASSES)?;
+        let cleared = old.route_classes.keys().map(|key| (key, &[0; 2]));
+        for ((is_ipv6, [first, second]), class) in cleared.chain(&world.route_classes) {
+            let index = u32::from(*is_ipv6) << 8 | u32::from(*first);
+            let mut entry = classes.get(&index, 0)?;
+            entry[usize::from(*second)] = u16::from_le_bytes(*class);
+            classes.set(index, &entry, 0)?;
+        }
+        let cpus = nr_cpus().map_err(|(_, error)| error)?;
+        let map = self.ebpf.map_mut(maps::NEXT_HOPS).context("no next hops")?;
+        let entries = PerCpuValues::try_from(vec![world.next_hop; cpus.get() as usize])?;
+        Ok(aya::maps::PerCpuArray::try_from(map)?.set(0, entries, 0)?)
     }
 
     fn fill_trie(

@@ -180,11 +180,16 @@ impl Loaded {
         })
     }
 
-    /// The XDP program, loaded.
+    /// XDP's hook, loaded with its stage.
     ///
     /// # Errors
     /// The verifier's, with its log.
     pub fn xdp(&mut self) -> Result<&mut Xdp> {
+        if self.ebpf.program(programs::GENERAL_XDP).is_some_and(|it| it.fd().is_err()) {
+            let stage = xdp(&mut self.ebpf, programs::GENERAL_XDP)?.fd()?.try_clone()?;
+            let map = self.ebpf.map_mut(maps::XDP_STAGE).context("no stage for XDP")?;
+            ProgramArray::try_from(map)?.set(0, &stage, 0)?;
+        }
         xdp(&mut self.ebpf, programs::INGRESS_XDP)
     }
 
@@ -211,7 +216,7 @@ impl Loaded {
     /// The verifier's, with its log.
     pub fn info(&mut self, name: &str) -> Result<ProgramInfo> {
         Ok(match name {
-            programs::INGRESS_XDP => self.xdp()?.info()?,
+            programs::INGRESS_XDP | programs::GENERAL_XDP => xdp(&mut self.ebpf, name)?.info()?,
             _ => tc(&mut self.ebpf, name)?.info()?,
         })
     }

@@ -12,7 +12,8 @@ use aya::maps::{MapData, ProgramArray};
 use aya::programs::links::{FdLink, PinnedLink};
 use aya::programs::tc::{SchedClassifierLink, TcAttach, TcHandle};
 use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
-use shoal_datapath::abi::{maps::STAGES, programs, tail_calls};
+use shoal_datapath::abi::maps::{STAGES, XDP_STAGE};
+use shoal_datapath::abi::{programs, tail_calls};
 use tracing::{debug, info};
 
 use crate::attach::clsact::{attach_clsact, clsact_handle, detach_clsact};
@@ -107,12 +108,13 @@ impl Links {
 
     /// Puts the stages where hooks look for them. Must precede every attachment of a hook.
     pub(crate) fn put_stages(&mut self) -> Result<(), Error> {
-        let mut map: ProgramArray<MapData> =
-            maps::open(&self.hooks.pins.maps().join(STAGES), STAGES)?;
-        for (index, name) in tail_calls() {
-            let program = classifier(&mut self.ebpf, name)?;
+        let stages = tail_calls().map(|(index, name)| (STAGES, index, name));
+        for (array, index, name) in stages.chain([(XDP_STAGE, 0, programs::GENERAL_XDP)]) {
+            let mut map: ProgramArray<MapData> =
+                maps::open(&self.hooks.pins.maps().join(array), array)?;
+            let program = self.ebpf.program(name).ok_or(Error::Object { what: "program", name })?;
             let cause = |cause| Error::Program { name: name.to_owned(), cause };
-            map.set(index, program.fd().map_err(cause)?, 0).map_err(maps::failed(STAGES))?;
+            map.set(index, program.fd().map_err(cause)?, 0).map_err(maps::failed(array))?;
         }
         Ok(())
     }

@@ -23,6 +23,7 @@ use crate::attach::xdp::is_for_boot;
 use crate::bpf_maps::addresses::Addresses;
 use crate::bpf_maps::ipsec::IpsecPolicies;
 use crate::bpf_maps::own_ports::{self, HostPorts};
+use crate::bpf_maps::route_classes::RouteClassMap;
 use crate::bpf_maps::tables::Settings;
 use crate::error::{Error, LoadError};
 use crate::floating::HostView;
@@ -64,6 +65,7 @@ struct UplinkState {
     settings: Settings,
     addresses: Addresses,
     other_routes: OtherRoutes,
+    route_classes: RouteClassMap,
     host_ports: HostPorts,
     /// The data path's first, while it is there.
     all: Vec<Uplink>,
@@ -106,10 +108,11 @@ impl Uplinks {
     pub(crate) fn new(
         options: Options,
         links: Arc<Mutex<Links>>,
-        (settings, addresses, other_routes, host_ports): (
+        (settings, addresses, other_routes, route_classes, host_ports): (
             Settings,
             Addresses,
             OtherRoutes,
+            RouteClassMap,
             HostPorts,
         ),
         ipsec: IpsecPolicies,
@@ -120,6 +123,7 @@ impl Uplinks {
             settings,
             addresses,
             other_routes,
+            route_classes,
             host_ports,
             all: Vec::new(),
             data_path,
@@ -166,11 +170,16 @@ impl Uplinks {
     }
 
     async fn follow_in_turn(&self, net: &Net, routed: &mut Routed) -> Result<usize, LoadError> {
-        let mut seen = HostNetwork::read(net, &self.options).await?;
+        let mut seen = HostNetwork::read(net, &self.options).await;
         // A listing that changes while the kernel writes it may leave some out.
-        if self.held.lock().misses_any(&seen) {
-            seen = HostNetwork::read(net, &self.options).await?;
+        if seen.as_ref().is_ok_and(|seen| self.held.lock().misses_any(seen)) {
+            seen = HostNetwork::read(net, &self.options).await;
         }
+        // Classes must not outlast routes that could not be read.
+        let unknown = BTreeSet::new();
+        let destinations = seen.as_ref().map_or(&unknown, |seen| &seen.destinations);
+        self.held.lock().route_classes.refresh(destinations)?;
+        let seen = seen?;
         routed.follow(net, &self.options, &seen).await;
         self.held.lock().follow(&self.options, &seen)
     }

@@ -17,6 +17,7 @@ pub(crate) mod meter;
 pub(crate) mod nodes;
 pub(crate) mod own_ports;
 pub(crate) mod rings;
+pub(crate) mod route_classes;
 pub(crate) mod screening;
 pub(crate) mod tables;
 pub(crate) mod task_flows;

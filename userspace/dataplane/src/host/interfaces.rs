@@ -14,7 +14,7 @@ use crate::host::forwarding;
 use crate::host::local_routes;
 use crate::host::loopback::LOOPBACK;
 use crate::host::net::{Interface, Net, Subnets, errno, failed};
-use crate::host::routes::{self, Route};
+use crate::host::routes::{self, Destination, Route};
 use crate::options::Options;
 
 const NOT_NAMED: &str = "it does not match the `uplink` setting";
@@ -39,6 +39,8 @@ pub(crate) struct HostNetwork {
     pub(crate) routed: Vec<(u32, IpNetwork)>,
     /// `None` where they were not read.
     pub(crate) routes: Option<BTreeSet<Route>>,
+    /// Of those and of the rules; empty where they were not read.
+    pub(crate) destinations: BTreeSet<Destination>,
     /// In their place, see [`routes::defaults`].
     pub(crate) defaults: [Vec<u32>; 2],
     /// Interfaces that serve an address without having one of their own.
@@ -48,7 +50,8 @@ pub(crate) struct HostNetwork {
 impl HostNetwork {
     pub(crate) async fn read(net: &Net, options: &Options) -> Result<Self, Error> {
         // A host may have a million routes: whoever names the uplinks spares it their reading.
-        let routes = if options.uplinks.is_empty() { Some(routes::read(net).await?) } else { None };
+        let read = if options.uplinks.is_empty() { Some(routes::read(net).await?) } else { None };
+        let (routes, destinations) = read.unzip();
         let (interfaces, addresses) = (net.interfaces().await?, net.addresses().await?);
         let lasting = net.lasting_addresses().await?;
         let Subnets { own: subnets, floating } = net.subnets().await?;
@@ -66,6 +69,7 @@ impl HostNetwork {
             floating,
             routed,
             routes,
+            destinations: destinations.unwrap_or_default(),
             defaults,
             unnumbered,
         };

@@ -6,13 +6,14 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aya::maps::{Array, MapData};
 use futures::{StreamExt, TryStreamExt};
-use rtnetlink::RouteMessageBuilder;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
+use rtnetlink::packet_route::rule::RuleAttribute;
+use rtnetlink::{IpVersion, RouteMessageBuilder};
 use shoal_datapath::abi::{OTHER_ROUTES_ENTRIES, maps, other_routes_bit};
 
 use crate::bpf_maps::maps::failed as map_failed;
 use crate::error::Error;
-use crate::host::net::{Net, failed};
+use crate::host::net::{Net, errno, failed};
 
 /// A route, as far as the first 16 bits of its destination tell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,28 +33,57 @@ impl Route {
     }
 }
 
-/// All unicast routes.
-pub(crate) async fn read(net: &Net) -> Result<BTreeSet<Route>, Error> {
-    let mut found = BTreeSet::new();
-    let questions = [
-        (false, RouteMessageBuilder::<Ipv4Addr>::new().build()),
-        (true, RouteMessageBuilder::<Ipv6Addr>::new().build()),
+/// What a route of any type or a rule matches, as far as the first 16 bits tell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Destination {
+    pub(crate) is_ipv6: bool,
+    pub(crate) prefix: u16,
+    /// At most 16.
+    pub(crate) length: u8,
+    /// Whether its addresses may have different next hops: its real prefix is longer, or its route
+    /// does not have exactly one gateway.
+    pub(crate) is_uneven: bool,
+}
+
+impl Destination {
+    pub(crate) fn new(address: IpAddr, length: u8, has_many_hops: bool) -> Self {
+        let prefix = match address {
+            IpAddr::V4(address) => (address.to_bits() >> 16) as u16,
+            IpAddr::V6(address) => address.segments()[0],
+        };
+        // A rule may have bits set behind its prefix.
+        let prefix = prefix & !u16::MAX.checked_shr(length.into()).unwrap_or(0);
+        let is_uneven = has_many_hops || length > 16;
+        Self { is_ipv6: address.is_ipv6(), prefix, length: length.min(16), is_uneven }
+    }
+}
+
+/// All unicast routes, and the destinations of all routes and rules.
+pub(crate) async fn read(net: &Net) -> Result<(BTreeSet<Route>, BTreeSet<Destination>), Error> {
+    let (mut found, mut destinations) = (BTreeSet::new(), BTreeSet::new());
+    let families: [(IpAddr, _, _); 2] = [
+        (
+            Ipv4Addr::UNSPECIFIED.into(),
+            IpVersion::V4,
+            RouteMessageBuilder::<Ipv4Addr>::new().build(),
+        ),
+        (
+            Ipv6Addr::UNSPECIFIED.into(),
+            IpVersion::V6,
+            RouteMessageBuilder::<Ipv6Addr>::new().build(),
+        ),
     ];
-    for (is_ipv6, question) in questions {
+    for (everywhere, version, question) in families {
         let mut routes = net.handle.route().get(question).execute().boxed();
         while let Some(route) = routes.try_next().await.map_err(failed("*", "list routes"))? {
-            if route.header.kind != RouteType::Unicast {
-                continue;
-            }
-            let (mut prefix, mut interfaces) = (0, Vec::new());
+            let (mut to, mut interfaces, mut has_gateway) = (everywhere, Vec::new(), false);
             for attribute in route.attributes {
                 match attribute {
-                    RouteAttribute::Destination(RouteAddress::Inet(to)) => {
-                        prefix = u16::from_be_bytes([to.octets()[0], to.octets()[1]]);
+                    RouteAttribute::Destination(RouteAddress::Inet(address)) => to = address.into(),
+                    RouteAttribute::Destination(RouteAddress::Inet6(address)) => {
+                        to = address.into();
                     }
-                    RouteAttribute::Destination(RouteAddress::Inet6(to)) => {
-                        prefix = to.segments()[0];
-                    }
+                    RouteAttribute::Gateway(_) | RouteAttribute::Via(_) => has_gateway = true,
                     RouteAttribute::Oif(index) => interfaces.push(index),
                     RouteAttribute::MultiPath(hops) => {
                         interfaces.extend(hops.iter().map(|hop| hop.interface_index));
@@ -61,15 +91,38 @@ pub(crate) async fn read(net: &Net) -> Result<BTreeSet<Route>, Error> {
                     _ => {}
                 }
             }
+            // A route without a gateway leads to each address on its link, or has several paths.
+            let is_unicast = route.header.kind == RouteType::Unicast;
+            let length = route.header.destination_prefix_length;
+            let destination = Destination::new(to, length, is_unicast && !has_gateway);
+            destinations.insert(destination);
             if interfaces.is_empty() {
                 interfaces.push(0);
             }
-            let length = route.header.destination_prefix_length.min(16);
+            let Destination { is_ipv6, prefix, length, .. } = destination;
             let by = |interface| Route { interface, is_ipv6, prefix, length };
-            found.extend(interfaces.into_iter().map(by));
+            found.extend(interfaces.into_iter().filter(|_| is_unicast).map(by));
+        }
+        let mut rules = net.handle.rule().get(version).execute().boxed();
+        while let Some(rule) = rules.next().await {
+            let rule = match rule {
+                // A kernel without policy routing has no rules to list.
+                Err(error)
+                    if matches!(errno(&error), Some(libc::EOPNOTSUPP | libc::EAFNOSUPPORT)) =>
+                {
+                    break;
+                }
+                rule => rule.map_err(failed("*", "list routing rules"))?,
+            };
+            destinations.extend(rule.attributes.iter().filter_map(|attribute| match attribute {
+                RuleAttribute::Destination(to) => {
+                    Some(Destination::new(*to, rule.header.dst_len, false))
+                }
+                _ => None,
+            }));
         }
     }
-    Ok(found)
+    Ok((found, destinations))
 }
 
 /// For IPv4 and IPv6: the interface of the default route that the host takes, then those of `named`
