@@ -10,7 +10,8 @@
 //! restore; `bench scale` what size costs the leader. `bench failover` cuts off the host that has a
 //! floating IP, and `bench encryption` compares Shoal with plain routing inside WireGuard.
 //! `bench swarm` counts the instructions of exchanges, beside Docker Swarm's own mesh.
-//! `bench builds` compares the daemons of two binaries.
+//! `bench builds` compares the daemons of two binaries. `bench ingress` counts the instructions of
+//! an ingress node with an emulated NIC, beside the kernel's balancers.
 //!
 //! Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of one run
 //! mean something.
@@ -23,6 +24,7 @@ mod encryption;
 mod exchange;
 mod failover;
 mod flows;
+mod ingress;
 mod lab;
 mod locality;
 mod measure;
@@ -30,6 +32,7 @@ mod mesh;
 mod names;
 mod nics;
 mod overlay;
+mod packet_socket;
 mod peers;
 mod programs;
 mod raft;
@@ -37,6 +40,7 @@ mod redirect;
 mod report;
 mod scale;
 mod server;
+mod sink;
 mod start;
 mod swarm;
 mod ways;
@@ -70,6 +74,11 @@ enum What {
     Failover(failover::Args),
     /// Small packets and new flows through one node, at up to a million flows.
     Flows(flows::Args),
+    /// Instructions of an ingress node in QEMU: TC and XDP, routing, the flowtable and IPVS.
+    Ingress(ingress::Args),
+    /// What `ingress` runs in its guest.
+    #[command(hide = true)]
+    IngressGuest,
     /// Requests through one host to a task on another: routed, Shoal both ways, nftables, HAProxy.
     Mesh(mesh::Args),
     /// Bulk from task to task on two hosts: host to host, the kernel's VXLAN and bridges, Shoal.
@@ -105,7 +114,11 @@ fn main() -> ExitCode {
 fn run(args: Args) -> Result<ExitCode> {
     if !matches!(
         args.what,
-        What::Raft(_) | What::Scale(_) | What::Serve { .. } | What::SwarmGuest { .. }
+        What::Raft(_)
+            | What::Scale(_)
+            | What::Serve { .. }
+            | What::SwarmGuest { .. }
+            | What::IngressGuest
     ) {
         need_root("a benchmark")?;
         setup::for_bench()?;
@@ -125,6 +138,8 @@ fn run(args: Args) -> Result<ExitCode> {
         What::Encryption(args) => encryption::run(&args),
         What::Failover(args) => failover::run(&args),
         What::Flows(args) => flows::run(&args),
+        What::Ingress(args) => ingress::run(&args),
+        What::IngressGuest => ingress::ways::call_bare_program().map(|()| ExitCode::SUCCESS),
         What::Mesh(args) => mesh::run(&args),
     }
 }

@@ -78,13 +78,23 @@ impl Redirect {
 
 /// Attaches a program to an interface's ingress.
 pub fn attach_tc(programs: &mut Ebpf, netns: &Path, interface: &str, program: &str) -> Result<()> {
+    attach_tc_at(programs, netns, (interface, TcAttachType::Ingress), program)
+}
+
+/// The same for either direction.
+pub fn attach_tc_at(
+    programs: &mut Ebpf,
+    netns: &Path,
+    (interface, hook): (&str, TcAttachType),
+    program: &str,
+) -> Result<()> {
     let attached = netns::inside(netns, || {
         let program = kernel::tc(programs, program)?;
         let interface = &CString::new(interface)?;
         // A kernel without tcx needs the qdisc, which would slow plain routing on the others.
-        if program.attach(interface, TcAttachType::Ingress).is_err() {
+        if program.attach(interface, hook).is_err() {
             tc::qdisc_add_clsact(interface)?;
-            program.attach(interface, TcAttachType::Ingress)?;
+            program.attach(interface, hook)?;
         }
         anyhow::Ok(())
     });
@@ -93,6 +103,10 @@ pub fn attach_tc(programs: &mut Ebpf, netns: &Path, interface: &str, program: &s
 
 pub fn mac(netns: &Path, interface: &str) -> Result<Mac> {
     netns::inside(netns, || link(interface))??.addr().context("no MAC")
+}
+
+pub fn mac_text(mac: Mac) -> String {
+    mac.map(|byte| format!("{byte:02x}")).join(":")
 }
 
 /// Index and MAC of an interface of this thread's network namespace.

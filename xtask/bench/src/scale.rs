@@ -1,8 +1,6 @@
-//! Measures what size costs the leader, and prints it beside SwarmKit's figures.
+//! Measures what size costs the leader.
 //!
-//! Each size runs in a process of its own, so that one's memory is not the other's. SwarmKit's
-//! figures are those of its own scheduler benchmark on an idle machine like ours: scheduling alone,
-//! without store, dispatch or agents. The ratio says how many times faster we are.
+//! Each size runs in a process of its own, so that one's memory is not the other's.
 
 use std::process::{ExitCode, Stdio};
 
@@ -26,22 +24,15 @@ pub struct Args {
     format: Format,
 }
 
-/// Nodes, tasks, and the seconds that SwarmKit's scheduler takes, as text and for the ratio. On
-/// 100,000 nodes it did not finish within 540 s; a million tasks were not tried.
-const SERIES: [(u32, u32, &str, Option<f64>); 5] = [
-    (1_000, 1_000, "0.15-0.20", Some(0.15)),
-    (1_000, 10_000, "1.6-1.8", Some(1.6)),
-    (1_000, 100_000, "18.9", Some(18.9)),
-    (100_000, 100_000, ">540", Some(540.0)),
-    (10_000, 1_000_000, "-", None),
-];
+/// Nodes and tasks.
+const SERIES: [(u32, u32); 5] =
+    [(1_000, 1_000), (1_000, 10_000), (1_000, 100_000), (100_000, 100_000), (10_000, 1_000_000)];
 
 /// Runs the sizes.
 pub fn run(args: &Args) -> Result<ExitCode> {
-    let series = SERIES.iter().map(|(nodes, tasks, ..)| (*nodes, *tasks));
     let sizes: Vec<_> = match (args.nodes, args.tasks) {
         (Some(nodes), Some(tasks)) => vec![(nodes, tasks)],
-        _ => series.collect(),
+        _ => SERIES.to_vec(),
     };
     let mut rows = Vec::new();
     for (nodes, tasks) in sizes {
@@ -70,11 +61,8 @@ fn table(rows: &[Value]) -> String {
         "TASKS",
         "ALL RUN S",
         "CPU S",
-        "RATIO",
         "SCHED S",
         "TASKS/S",
-        "SWARMKIT S",
-        "RATIO",
         "PEAK MIB",
         "BYTES/NODE",
     ]);
@@ -102,22 +90,14 @@ fn table(rows: &[Value]) -> String {
     ]);
     for row in rows {
         let size = [row["nodes"].to_string(), row["tasks"].to_string()];
-        let known = SERIES
-            .iter()
-            .find(|(nodes, tasks, ..)| row["nodes"] == *nodes && row["tasks"] == *tasks);
-        let (text, seconds) = known.map_or(("-", None), |known| (known.2, known.3));
         let create = &row["create"];
         let all = number(&create["seconds"]);
         let alone = number(&row["schedule_seconds"]);
-        let ratio = |ours: f64| {
-            let more = if text.starts_with('>') { ">" } else { "" };
-            seconds.map_or_else(|| "-".into(), |theirs| format!("{more}{:.1}", theirs / ours))
-        };
         let mut cells = size.to_vec();
         let cpu = number(&create["cpu_seconds"]);
-        cells.extend([format!("{all:.2}"), format!("{cpu:.2}"), ratio(all)]);
+        cells.extend([format!("{all:.2}"), format!("{cpu:.2}")]);
         cells.push(format!("{alone:.3}"));
-        cells.extend([format!("{:.0}", number(&row["tasks"]) / alone), text.into(), ratio(alone)]);
+        cells.push(format!("{:.0}", number(&row["tasks"]) / alone));
         let mib = |bytes: &Value| format!("{:.0}", number(bytes) / f64::from(1 << 20));
         cells.extend([mib(&row["peak_rss_bytes"]), row["node_bytes"].to_string()]);
         sizes.row(cells);
@@ -146,9 +126,9 @@ fn table(rows: &[Value]) -> String {
     }
     format!(
         "\nOne leader, from a service's creation until all its tasks run (ALL RUN) and scheduling \
-         alone (SCHED), beside\nSwarmKit's scheduling alone; RATIO is SwarmKit's time by ours; CPU is what leader\nand agents had of their core; the follower has another. One \
-         process holds leader, follower and\nsimulated agents; Raft's disk and wires are left out. \
-         Nodes are put straight into the store, all but one\nwithout a number in the data \
+         alone (SCHED).\nCPU is what leader and agents had of their core; the follower has another. \
+         One process holds leader,\nfollower and simulated agents; Raft's disk and wires are left \
+         out. Nodes are put straight into the\nstore, all but one without a number in the data \
          plane.\n\n{}\nWhere the time to ALL RUN goes\n\n{}\nFrom the event as the leader hears of it \
          until all that it moved runs again; an update that\nno node has room for, for five minutes\n\n{}",
         sizes.render(),
@@ -166,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_stand_beside_swarmkits() {
+    fn each_size_has_its_times_its_parts_and_its_events() {
         let cost = json!({"seconds": 3.78, "cpu_seconds": 3.5, "step_seconds": 2.0, "store_seconds": 0.5,
             "dispatch_seconds": 0.125, "agents_seconds": 0.1,
             "batches": 201, "batch_bytes": 42_991_616, "messages": 9, "message_bytes": 88});
@@ -179,24 +159,11 @@ mod tests {
             .filter(|line| line.starts_with("1000"))
             .map(|line| line.split_whitespace().collect())
             .collect();
-        let size = [
-            "1000", "100000", "3.78", "3.50", "5.0", "0.900", "111111", "18.9", "21.0", "400",
-            "24740",
-        ];
+        let size = ["1000", "100000", "3.78", "3.50", "0.900", "111111", "400", "24740"];
         assert_eq!(rows[0], size);
         assert_eq!(rows[1][2..], ["2.00", "0.50", "0.12", "0.10", "0.25", "201", "41"]);
         assert_eq!(rows[2][2..], ["node", "fails", "100", "3780.0", "201", "42991616", "9", "88"]);
         assert_eq!(rows[3][2..5], ["task", "ends", "1"]);
         assert_eq!(rows[4][2..6], ["update", "without", "room", "0"]);
-    }
-
-    #[test]
-    fn a_size_that_swarmkit_was_not_seen_at_has_no_ratio() {
-        let cost = json!({"seconds": 1.0, "cpu_seconds": 1.0});
-        let row = json!({"nodes": 5, "tasks": 7, "create": cost, "schedule_seconds": 1.0});
-        let text = table(&[row]);
-        let row = text.lines().find(|line| line.starts_with('5')).unwrap();
-        let cells: Vec<&str> = row.split_whitespace().collect();
-        assert_eq!(cells[..9], ["5", "7", "1.00", "1.00", "-", "1.000", "7", "-", "-"]);
     }
 }

@@ -55,7 +55,7 @@ pub fn fetch(version: &str) -> Result<()> {
         // One that was interrupted left its directory.
         let _ = std::fs::remove_dir_all(&directory);
         let apt = Apt::for_arch(directory.clone(), suite, arch)?;
-        let root = unpack(&apt, arch)?;
+        let root = unpack(&apt, &format!("{KERNEL}-{}", arch.debian()))?;
         let begun = directory.join("modules");
         std::fs::create_dir(&begun)?;
         for module in MODULES {
@@ -66,19 +66,23 @@ pub fn fetch(version: &str) -> Result<()> {
         }
         let _ = std::fs::remove_dir_all(&modules);
         std::fs::rename(begun, &modules)?;
-        let found = find(&root, &|name| name.starts_with("vmlinuz"))?;
-        std::fs::rename(found.context("no kernel in its packages")?, &image)?;
+        std::fs::rename(image_in(&root)?, &image)?;
         Ok(std::fs::remove_dir_all(directory)?)
     })
 }
 
-/// Fetches and unpacks the kernel; gives the directory with all its files.
-fn unpack(apt: &Apt, arch: Arch) -> Result<PathBuf> {
-    let mut packages = apt.depends(&format!("{KERNEL}-{}", arch.debian()), &["linux-image-"])?;
-    let Some(image) = packages.first().cloned() else { bail!("{KERNEL} names no kernel") };
+/// Fetches and unpacks the kernel that a metapackage names; gives the directory with all its files.
+pub(super) fn unpack(apt: &Apt, metapackage: &str) -> Result<PathBuf> {
+    let mut packages = apt.depends(metapackage, &["linux-image-"])?;
+    let Some(image) = packages.first().cloned() else { bail!("{metapackage} names no kernel") };
     // Newer ones come in parts.
-    packages.extend(apt.depends(&image, &["linux-binary-", "linux-modules-"])?);
+    packages.extend(apt.depends(&image, &["linux-base-", "linux-binary-", "linux-modules-"])?);
     apt.unpack(&packages)
+}
+
+/// The kernel's image in that directory.
+pub(super) fn image_in(root: &Path) -> Result<PathBuf> {
+    find(root, &|name| name.starts_with("vmlinuz"))?.context("no kernel in its packages")
 }
 
 /// The first file below a directory whose name is wanted.

@@ -7,6 +7,7 @@
 mod apt;
 mod conda;
 mod emulator;
+mod ingress;
 mod kernels;
 pub(crate) mod pinned;
 mod swarm;
@@ -21,6 +22,7 @@ use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{debian, qemu};
 
 pub use self::conda::{docker_clients, traefik};
+pub use self::ingress::for_ingress;
 pub use self::swarm::for_swarm;
 pub use self::sysroot::{cargo_for, glibc_version};
 use crate::arch::Arch;

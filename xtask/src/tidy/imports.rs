@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 29] = [
+const TABLE: [(&str, &[&str]); 30] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -92,6 +92,7 @@ const TABLE: [(&str, &[&str]); 29] = [
     ),
     ("shoal-fuzz-programs", &["shoal-fuzz"]),
     ("xtask", &["shoal-tests"]),
+    ("shoal-counter", &[]),
     ("shoal-chaos", &["xtask", "shoal-tests"]),
     ("shoal-bench", &["xtask", "shoal-tests", "shoal-datapath"]),
 ];

@@ -1,11 +1,12 @@
 //! Small packets through one node, at up to a million flows.
 //!
 //! A packet socket at the switch sends TCP segments without data into a node's uplink, each of a
-//! flow chosen at random. They are counted and dropped right behind the node. Sender, node and sink
-//! share one core, so the sender's time is part of every figure: nodes differ more than the ratios.
+//! flow chosen at random. They are counted and dropped right behind the node, where they must have
+//! the expected form. Sender, node and sink share one core, so the sender's time is part of every
+//! figure: nodes differ more than the ratios.
 
 mod rig;
-mod sender;
+mod template;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -72,12 +73,12 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         "at most 4 million flows of each kind"
     );
     with_lab(rig::HOSTS, shoal, |mut lab| {
-        let rig = Rig::build(&mut lab, (2 * most).max(1 << 21))?;
+        let mut rig = Rig::build(&mut lab, (2 * most).max(1 << 21))?;
         stay_on_one_core()?;
         let mut rows = Vec::new();
         let mut row = |name: String, role, load| {
             eprintln!("bench: {name}");
-            measure(&rig, role, load, args).map(|rates| rows.push(Row { name, rates }))
+            measure(&mut rig, role, load, args).map(|rates| rows.push(Row { name, rates }))
         };
         let open = |flows| Load::Open { flows, step: 1 };
         for flows in &args.flows {
@@ -102,7 +103,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
 }
 
 /// All rounds of one row.
-fn measure(rig: &Rig, role: Role, load: Load, args: &Args) -> Result<Vec<Vec<f64>>> {
+fn measure(rig: &mut Rig, role: Role, load: Load, args: &Args) -> Result<Vec<Vec<f64>>> {
     let needed = match load {
         Load::Open { flows, .. } => flows,
         Load::New { first } => first + args.rounds * args.packets,

@@ -9,16 +9,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
-use aya::maps::{MapData, PerCpuArray};
+use aya::maps::MapData;
 use aya::programs::XdpMode;
-use shoal_datapath::abi::{Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
+use nix::ifaddrs::getifaddrs;
+use shoal_datapath::abi::{NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
 use shoal_tests::lab::netns::{self, Netns};
 use shoal_tests::lab::{CLIENT, Lab, SWITCH, http, wait_for};
 use shoal_tests::testbed::kernel;
 use shoal_tests::testbed::packet::{Packet, frame};
 
-use super::sender::{CLIENTS, Sender, Template};
-use crate::redirect::{Hop, attach_tc, mac};
+use super::template::{CLIENTS, Template};
+use crate::packet_socket::PacketSocket;
+use crate::redirect::{Hop, attach_tc, mac, mac_text};
+use crate::sink::{self, Form};
 
 /// Those of all ways, and one that stays idle.
 pub const HOSTS: usize = 10;
@@ -84,7 +87,7 @@ pub enum Role {
 pub struct Rig {
     /// Bytes of the maps of a node with default settings.
     pub idle_memory: u64,
-    inputs: BTreeMap<(Way, Role), (Sender, Template)>,
+    inputs: BTreeMap<(Way, Role), (PacketSocket, Template, Form)>,
     /// The programs stay attached as long as this lives.
     programs: Ebpf,
     /// And so do the plain hosts' tasks.
@@ -116,35 +119,37 @@ impl Rig {
         Ok(rig)
     }
 
-    /// Sends a packet of each flow, all of which must arrive. Returns packets a second.
+    /// Sends a packet of each flow, all of which must arrive in the expected form. Returns packets
+    /// a second.
     pub fn send(
-        &self,
+        &mut self,
         way: Way,
         role: Role,
         flags: u8,
         flows: impl Iterator<Item = u32>,
     ) -> Result<f64> {
-        let (sender, template) = &self.inputs[&(way, role)];
-        let before = self.arrived()?;
-        let (sent, took) = sender.send(template, flags, flows)?;
+        let (socket, template, form) = &self.inputs[&(way, role)];
+        sink::expect(&mut self.programs, [*form; 2])?;
+        let before = sink::arrived(&self.programs)?;
+        let arrived = || anyhow::Ok(sink::arrived(&self.programs)?.expected - before.expected);
+        let (sent, took) = socket.send(flows.map(|flow| template.of(flow, flags)))?;
         // The last ones may wait for `ksoftirqd`, whose time counts.
         let waiting = Instant::now();
-        while self.arrived()? - before < sent.into() && waiting.elapsed() < LOST {
+        while arrived()? < sent.into() && waiting.elapsed() < LOST {
             std::thread::yield_now();
         }
-        let (took, arrived) = (took + waiting.elapsed(), u32::try_from(self.arrived()? - before)?);
-        ensure!(arrived >= sent - sent / 100, "{arrived} of {sent} packets arrived");
+        let (took, arrived) = (took + waiting.elapsed(), u32::try_from(arrived()?)?);
+        let others = sink::arrived(&self.programs)?.unexpected - before.unexpected;
+        ensure!(
+            arrived >= sent - sent / 100,
+            "{arrived} of {sent} packets arrived as {form:?}, and {others} in another form"
+        );
         Ok(f64::from(arrived) / took.as_secs_f64())
-    }
-
-    fn arrived(&self) -> Result<u64> {
-        let map = PerCpuArray::<_, u64>::try_from(self.programs.map("ARRIVED").context("no map")?)?;
-        Ok(map.get(&0, 0)?.iter().sum())
     }
 
     /// Gives a way's hosts GRO and a route to the clients, and their ports a sink.
     fn wire(&mut self, lab: &Lab, way: Way) -> Result<()> {
-        let (router, router_mac) = (lab.addr(CLIENT), text(mac(&lab.netns(CLIENT), "eth0")?));
+        let (router, router_mac) = (lab.addr(CLIENT), mac_text(mac(&lab.netns(CLIENT), "eth0")?));
         let mut hosts = way.hosts().to_vec();
         hosts.dedup();
         for host in hosts {
@@ -189,9 +194,13 @@ impl Rig {
             anyhow::Ok(Template::new(inner, frontend, vni == VNI_RETURN, wrap))
         };
         let request = Template::new([of(ingress)?, of(CLIENT)?], frontend, false, |it| it);
-        self.add(lab, (way, Role::Backend), tunnelled(ingress, backend, VNI_INGRESS)?)?;
-        self.add(lab, (way, Role::Ingress), request)?;
-        self.add(lab, (way, Role::Return), tunnelled(backend, ingress, VNI_RETURN)?)
+        let delivered = Form::request(inner[0], SocketAddrV4::new(address(&task.netns())?, 80));
+        let forwarded =
+            Form::request(of(backend)?, frontend).in_vxlan(lab.addr(backend), VNI_INGRESS);
+        let returned = Form::response(of(CLIENT)?, frontend);
+        self.add(lab, (way, Role::Backend), tunnelled(ingress, backend, VNI_INGRESS)?, delivered)?;
+        self.add(lab, (way, Role::Ingress), request, forwarded)?;
+        self.add(lab, (way, Role::Return), tunnelled(backend, ingress, VNI_RETURN)?, returned)
     }
 
     fn add_plain(&mut self, lab: &Lab, way: Way) -> Result<()> {
@@ -209,7 +218,7 @@ impl Rig {
              cd /proc/sys/net/ipv4; echo 1 >ip_forward
              echo 0 >conf/all/send_redirects; echo 0 >conf/eth0/send_redirects",
             LOCAL_TASK.ip(),
-            text(task_mac),
+            mac_text(task_mac),
             REMOTE_TASK.ip(),
             lab.addr(CLIENT)
         );
@@ -236,16 +245,27 @@ impl Rig {
         }
         let template =
             |server, is_response| Template::new([own, router], server, is_response, |it| it);
-        self.add(lab, (way, Role::Backend), template(targets[0], false))?;
-        self.add(lab, (way, Role::Ingress), template(targets[1], false))?;
-        self.add(lab, (way, Role::Return), template(REMOTE_TASK, true))?;
+        for (role, template, form) in [
+            (Role::Backend, template(targets[0], false), Form::request(task_mac, LOCAL_TASK)),
+            (Role::Ingress, template(targets[1], false), Form::request(router, REMOTE_TASK)),
+            (Role::Return, template(REMOTE_TASK, true), Form::response(router, targets[1])),
+        ] {
+            self.add(lab, (way, role), template, form)?;
+        }
         self.tasks.push(task);
         Ok(())
     }
 
-    fn add(&mut self, lab: &Lab, (way, role): (Way, Role), template: Template) -> Result<()> {
+    fn add(
+        &mut self,
+        lab: &Lab,
+        (way, role): (Way, Role),
+        template: Template,
+        form: Form,
+    ) -> Result<()> {
         let port = way.hosts()[usize::from(role == Role::Backend)];
-        self.inputs.insert((way, role), (lab.inside(SWITCH, || Sender::on(port))??, template));
+        let socket = lab.inside(SWITCH, || PacketSocket::on(port))??;
+        self.inputs.insert((way, role), (socket, template, form));
         Ok(())
     }
 
@@ -286,8 +306,11 @@ pub fn add_filters(lab: &Lab) -> Result<()> {
     Ok(())
 }
 
-fn text(mac: Mac) -> String {
-    mac.map(|byte| format!("{byte:02x}")).join(":")
+/// The IPv4 address of a task's `eth0`.
+fn address(task: &Path) -> Result<Ipv4Addr> {
+    let own = netns::inside(task, || Ok::<Vec<_>, nix::Error>(getifaddrs()?.collect()))??;
+    let mut own = own.into_iter().filter(|it| it.interface_name == "eth0");
+    own.find_map(|it| Some(it.address?.as_sockaddr_in()?.ip())).context("the task has no address")
 }
 
 /// Bytes of all maps that are pinned in the directories `maps` below `dir`.
