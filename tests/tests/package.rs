@@ -40,6 +40,16 @@ fn task(machine: &Machine) -> Result<String> {
     Ok(tasks)
 }
 
+/// Waits until only these processes run. A new name server looks like one more until it has named
+/// itself.
+fn keeps(machine: &Machine, tasks: &str) -> Result<()> {
+    wait_for("the tasks' processes to be the same", Duration::from_secs(10), || {
+        let now = task(machine)?;
+        ensure!(now == tasks, "they are {now:?} instead of {tasks:?}");
+        Ok(())
+    })
+}
+
 /// Does something while the client asks again and again; tells how many answers it got.
 ///
 /// # Errors
@@ -89,14 +99,14 @@ fn the_package_starts_nothing_unasked_and_tasks_outlive_its_upgrade_and_removal(
     let third = daemon(&machine).unwrap();
     assert!(answered > 10, "{answered} requests");
     assert!(first != second && second != third, "{first}, {second}, {third}");
-    assert_eq!(task(&machine).unwrap(), tasks);
+    keeps(&machine, &tasks).unwrap();
 
     // Removed, while a task runs.
     let said = run("dpkg --remove shoal");
     assert!(said.contains("shoal: only a purge deletes /var/lib/shoal"), "{said}");
     let said = run("dpkg --purge shoal");
     assert!(said.contains("shoal: tasks still run, so /var/lib/shoal stays."), "{said}");
-    assert_eq!(task(&machine).unwrap(), tasks);
+    keeps(&machine, &tasks).unwrap();
     run(ASK);
 
     // It is the same node again, until it leaves.
@@ -108,7 +118,7 @@ fn the_package_starts_nothing_unasked_and_tasks_outlive_its_upgrade_and_removal(
         listed.contains("Running").then_some(()).context(listed)
     };
     wait_for("the service is known", Duration::from_secs(20), service).unwrap();
-    assert_eq!(task(&machine).unwrap(), tasks);
+    keeps(&machine, &tasks).unwrap();
 
     // A task on the host's network has no interface of its own.
     run("shoal service rm web");
