@@ -108,7 +108,7 @@ fn a_known_flows_packet_costs_few_lookups_and_no_search() {
         "a known flow in a tunnel is not written again",
         "a reply leaves in headers of our own",
     ];
-    assert_eq!(way.map(cost), [[9, 0], [5, 0], [8, 0], [5, 0]]);
+    assert_eq!(way.map(cost), [[10, 0], [5, 0], [8, 0], [6, 0]]);
 }
 
 #[test]

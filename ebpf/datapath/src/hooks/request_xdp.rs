@@ -5,9 +5,8 @@
 
 use crate::{
     Reason, Tables,
-    abi::{Config, Counter, Node, OVERHEAD, SENDS_ENCRYPTED, VNI_INGRESS},
+    abi::{Config, Counter, IP_IDS_MAX, Node, OVERHEAD, SENDS_ENCRYPTED, VNI_INGRESS},
     lb::select::Choice,
-    tunnel::ip_id::outer_id,
     tunnel::outer::{Outer, has_checksum, overhead, put_inner_macs},
     wire::bytes::mac_words,
     wire::ip::{Family, Ip, V4, V6, is_mapped},
@@ -85,7 +84,7 @@ fn encapsulate<O: Family, F: Family, P: Frame, T: Tables>(
         put_inner_macs::<V6, _>(packet, macs_inside())
             .and_then(|()| outer.for_ipv6_node::<F, _>(packet, hash, node, config))
     } else {
-        let id = outer_id(ip, hash, 1, tables);
+        let id = tables.ip_id(hash % IP_IDS_MAX, 1);
         let head = &mut Head::<HEADERS>::of(packet).ok_or(Reason::XdpRefused)?;
         put_inner_macs::<V4, _>(head, macs_inside())
             .and_then(|()| outer.for_ipv4_node(head, (hash, id), node, config))

@@ -8,13 +8,12 @@
 use crate::{
     Skb, Verdict,
     abi::{
-        Config, Node, OVERHEAD, OVERHEAD_IPV6, SENDS_ENCRYPTED, Stage, TUNNEL_IN_VPN, is_encrypted,
-        wireguard_address,
+        Config, IP_IDS_MAX, Node, OVERHEAD, OVERHEAD_IPV6, SENDS_ENCRYPTED, Stage, TUNNEL_IN_VPN,
+        is_encrypted, wireguard_address,
     },
     bypass::hint::may_bypass,
     skb::longest,
     tunnel::TunnelTables,
-    tunnel::ip_id::outer_id,
     tunnel::outer::{Outer, device_hash, has_checksum, overhead, put_inner_macs},
     wire::ip::{Family, Ip, V4, V6, is_mapped},
     wire::layout::eth,
@@ -59,7 +58,7 @@ pub(crate) fn in_vxlan<F: Family, P: Skb, T: TunnelTables>(
         let segments = packet.segments();
         if fits::<V4, _, _>(packet, ip, node) && packet.push_outer::<V4>(vni, &node.address) {
             put_inner_macs::<V4, _>(packet, macs_in_words(packet)?)?;
-            let id = outer_id(ip, hash, segments, tables);
+            let id = tables.ip_id(hash % IP_IDS_MAX, segments);
             outer.for_ipv4_node(packet, (hash, id), node, config)?;
             return Some(Verdict::redirect(node.ifindex));
         }

@@ -4,29 +4,6 @@
 //! gives neither: IPv6 has none, and some clients keep it constant. So flows are hashed to
 //! counters, each of which starts at random.
 
-use crate::{
-    abi::{IP_IDS_MAX, OVERHEAD},
-    tunnel::TunnelTables,
-    wire::ip::{Family, Ip},
-};
-
-/// Bytes of an IPv4 packet that every path carries whole in practice.
-const NEVER_FRAGMENTED: u32 = 576;
-
-/// The first outer ID for a packet of so many segments. A small single one needs none.
-#[inline(always)]
-pub(crate) fn outer_id<F: Family, T: TunnelTables>(
-    ip: &Ip<F>,
-    hash: u32,
-    segments: u32,
-    tables: &T,
-) -> u16 {
-    if ip.length + OVERHEAD <= NEVER_FRAGMENTED && segments == 1 {
-        return 0;
-    }
-    tables.ip_id(hash % IP_IDS_MAX, segments)
-}
-
 /// Takes IDs for so many segments from a counter, and returns the first.
 #[inline(always)]
 pub fn take_ids(counter: &mut u32, segments: u32, random: impl FnOnce() -> u32) -> u16 {
