@@ -76,9 +76,6 @@ pub(crate) fn load_traced(mut ebpf: Ebpf) -> io::Result<Ebpf> {
 fn open(pins: &Pins, options: &Options, compressed: &[u8]) -> Result<Ebpf, LoadError> {
     let object = zstd::decode_all(compressed).expect("the build script compressed it");
     let mut loader = EbpfLoader::new();
-    for name in maps::ALL {
-        loader.map_pin_path(name, pins.maps().join(name));
-    }
     let processors = nr_cpus().map_or(1, NonZero::get);
     let Sizes { sets, open, weak } = flow_sizes(pins, options);
     loader.map_max_entries(maps::FLOW_SETS, sets).map_max_entries(maps::FLOWS, open);
@@ -92,6 +89,14 @@ fn open(pins: &Pins, options: &Options, compressed: &[u8]) -> Result<Ebpf, LoadE
     ];
     for (name, entries) in lru_maps {
         loader.map_max_entries(name, lru_entries(entries, processors));
+    }
+    for name in maps::ALL {
+        let pin = pins.maps().join(name);
+        // A pinned map keeps its size, although settings, memory or CPUs may have changed since.
+        if let Ok(pinned) = MapInfo::from_pin(&pin) {
+            loader.map_max_entries(name, pinned.max_entries());
+        }
+        loader.map_pin_path(name, pin);
     }
     loader
         .load(&object)
