@@ -17,7 +17,7 @@ use crate::common::cluster::{
 };
 use crate::common::{PORT, pinned, task};
 
-/// After which a SYN-ACK counts as lost. The SYN is not repeated until then.
+/// After which a response counts as lost. The SYN is not repeated until then.
 const LOST: Duration = Duration::from_millis(900);
 
 fn has_entry(cluster: &Cluster, is_wanted: impl Fn(&NextHop) -> bool) -> bool {
@@ -63,7 +63,11 @@ fn is_served(cluster: &Cluster, source: Ipv4Addr) -> bool {
     cluster.client.sh(&format!("ip route replace {} dev eth0 src {source}", node(1)));
     let connected =
         cluster.client.run(|| TcpStream::connect_timeout(&(node(1), PORT).into(), LOST));
-    connected.and_then(|mut stream| line(&mut stream)).is_ok()
+    // The gateway may change between the handshake and the greeting.
+    connected.is_ok_and(|mut stream| {
+        stream.set_read_timeout(Some(LOST)).unwrap();
+        line(&mut stream).is_ok()
+    })
 }
 
 #[test]

@@ -176,7 +176,7 @@ fn an_idle_node_has_little_but_its_flow_tables_and_128_kib_for_each_cpu() {
             }
             // They follow the host's memory.
             MapType::LruHash => {}
-            _ if pin.ends_with("FLOW_SETS") => {}
+            _ if pin.ends_with("FLOW_SETS") || pin.ends_with("OPEN_FLOWS") => {}
             _ => shared += size(&MapData::from_pin(&pin).unwrap()),
         }
     }

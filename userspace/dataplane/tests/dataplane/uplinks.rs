@@ -12,6 +12,8 @@ use crate::common::cluster::{
 use crate::common::{
     BlockOn as _, Host, TASK_PORT, load, plug_in, programs_on, switch, task, until,
 };
+use shoal_datapath::nat::host_link;
+use shoal_datapath::wire::ip::{V4, V6};
 use shoal_dataplane::{Dataplane, TcMode, XdpMode, unload};
 use shoal_routing::{Lower, TaskLink};
 
@@ -340,6 +342,15 @@ fn replies_leave_straight_by_the_uplinks_that_are_named_for_it() {
     cluster.no_checksum_errors();
 }
 
+/// The source address that a host sees when its task connects to this address of it.
+fn on_host_link(own: IpAddr) -> IpAddr {
+    let source = match own {
+        IpAddr::V4(own) => host_link::source::<V4>(&own.to_ipv6_mapped().octets()),
+        IpAddr::V6(own) => host_link::source::<V6>(&own.octets()),
+    };
+    IpAddr::from(source).to_canonical()
+}
+
 #[test]
 fn a_task_asks_the_outside_by_the_address_of_the_interface_that_leads_there() {
     needs_root!();
@@ -354,8 +365,9 @@ fn a_task_asks_the_outside_by_the_address_of_the_interface_that_leads_there() {
             [(own, "host", own), (OUTER, "outer", own), (CLIENT, "inner", node(task.node))]
         {
             for (server, own) in [(server.into(), own.into()), (beside(server), beside(own))] {
+                let from = if server == own { on_host_link(own) } else { own };
                 let server = SocketAddr::from((server, TASK_PORT));
-                let seen = format!("{name} {own}");
+                let seen = format!("{name} {from}");
                 ns.run(|| {
                     assert_eq!(bulk_at(server), seen);
                     assert_eq!(ask_udp_at(server, 1), seen);
