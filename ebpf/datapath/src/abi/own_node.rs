@@ -106,8 +106,8 @@ pub const fn other_routes_bit(is_ipv6: bool, prefix: u16) -> (u32, u64) {
 /// order. That address continues with zeros and ends in 1. Zero means that each address needs a
 /// route lookup of its own.
 pub type RouteClasses = [u16; 256];
-/// Entries of `ROUTE_CLASSES`.
-pub const ROUTE_CLASSES_ENTRIES: u32 = 2 * 256;
+/// Entries of `ROUTE_CLASSES`. They end with the global unicast addresses of IPv6, `2000::/3`.
+pub const ROUTE_CLASSES_ENTRIES: u32 = 256 + 0x40;
 
 /// Flag of a node's configuration: replies leave straight to their clients, though the address that
 /// they come from is another node's.

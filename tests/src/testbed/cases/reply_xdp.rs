@@ -60,7 +60,8 @@ fn cached(to: IpAddr, state: u32) -> NextHop {
 pub fn next_hops() -> Vec<Case> {
     let ipv4 = with_cache([HERE, CLIENT, Ipv4Addr::new(1, 2, 0, 1)].map(IpAddr::from));
     let stand_in = Ipv6Addr::new(0x0102, 0, 0, 0, 0, 0, 0, 1);
-    let ipv6 = with_cache([beside(HERE), beside(CLIENT), stand_in].map(IpAddr::from));
+    let client = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 100);
+    let ipv6 = with_cache([beside(HERE), client, stand_in].map(IpAddr::from));
     let serving = |case: &Case| {
         renamed(case, "IPv6").when(|world| world.addresses.extend([IpAddr::from(beside(HERE))]))
     };

@@ -13,7 +13,7 @@ use crate::host::routes::Destination;
 /// The first 16 bits of ordinary unicast addresses, with whether they are IPv6. The kernel has
 /// rules of its own for the others.
 const UNICAST: [(bool, RangeInclusive<u16>); 3] =
-    [(false, 0x0100..=0x7eff), (false, 0x8000..=0xdfff), (true, 0x2000..=0xfdff)];
+    [(false, 0x0100..=0x7eff), (false, 0x8000..=0xdfff), (true, 0x2000..=0x3fff)];
 
 /// The map, and what it was last given.
 pub(crate) struct RouteClassMap {
@@ -91,7 +91,7 @@ mod tests {
         ] {
             assert_eq!(entries[entry][second].to_ne_bytes(), class, "{entry}.{second}");
         }
-        for (entry, second) in [(1, 0), (172, 16), (172, 17), (127, 0), (224, 0), (256 + 0xfd, 0)] {
+        for (entry, second) in [(1, 0), (172, 16), (172, 17), (127, 0), (224, 0), (256 + 0x1f, 0)] {
             assert_eq!(entries[entry][second].to_ne_bytes(), [0, 0], "{entry}.{second}");
         }
         assert!(classes(&BTreeSet::new()).iter().flatten().all(|class| *class == 0));
