@@ -270,8 +270,8 @@ mod tests {
     fn every_cluster_test_of_the_tier_exists() {
         for test in CLUSTER {
             let (module, name) = test.split_once("::").unwrap();
-            let source =
-                std::fs::read_to_string(root().join(format!("tests/tests/e2e/{module}.rs")));
+            let read = |file| std::fs::read_to_string(root().join("tests/tests/e2e").join(file));
+            let source = read(format!("{module}.rs")).or_else(|_| read(format!("{module}/mod.rs")));
             assert!(source.unwrap().contains(&format!("#[test]\nfn {name}(")), "{test}");
         }
     }

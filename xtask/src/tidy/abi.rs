@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::made_from::{FNV_OFFSET, fnv};
 
-const SOURCE: &str = "ebpf/datapath/src/abi.rs";
-/// The module's other files.
+const SOURCE: &str = "ebpf/datapath/src/abi/mod.rs";
+/// The module's directory.
 const PARTS: &str = "ebpf/datapath/src/abi";
 const LOCK: &str = "ebpf/datapath/abi.lock";
 
@@ -61,8 +61,7 @@ fn compare(locked: Option<Abi>, now: Abi) -> Result<(), String> {
 fn read(root: &Path) -> Result<String> {
     let parts = fs::read_dir(root.join(PARTS)).with_context(|| format!("cannot read {PARTS}"))?;
     let mut paths = parts.map(|part| Ok(part?.path())).collect::<Result<Vec<_>>>()?;
-    paths.sort_unstable();
-    paths.push(root.join(SOURCE));
+    paths.sort_unstable_by_key(|path| (path.ends_with(SOURCE), path.clone()));
     let text = |path: &PathBuf| {
         fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
