@@ -108,3 +108,11 @@ pub(crate) fn halves(address: &Address) -> [u64; 2] {
     let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = *address;
     [u64::from_le_bytes([a, b, c, d, e, f, g, h]), u64::from_le_bytes([i, j, k, l, m, n, o, p])]
 }
+
+/// A 64-bit hash of a flow's two addresses and one more word.
+#[inline(always)]
+pub(crate) fn flow_hash([one, other]: [&Address; 2], rest: u64) -> u64 {
+    let ([a, b], [c, d]) = (halves(one), halves(other));
+    let addresses = round(round(round(round(a, 0) ^ b, 1) ^ c, 0) ^ d, 1);
+    round(round(addresses ^ rest, 0), 1)
+}

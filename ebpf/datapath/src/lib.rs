@@ -15,6 +15,7 @@
 //! | [`nat`] | DNAT and SNAT |
 //! | [`bypass`] | plain TCP between nodes, for bulk flows |
 //! | [`tunnel`] | VXLAN between nodes |
+//! | [`search`] | the search for a flow that is not at the ring's task |
 //! | [`external`] | full NAT to servers outside the cluster |
 //! | [`respond`] | packets that the node writes itself |
 //! | [`ipsec`] | the guard that keeps what IPsec must protect from leaving in the clear |
@@ -28,8 +29,7 @@
 //! No state and no clock but the tables', no randomness, no loop of more than a few steps. The time
 //! to live stays as it is on the whole way: the mesh stands in for the ingress node's own delivery,
 //! where no hop is counted, and nothing can circle, because a packet out of a tunnel is put into
-//! one again only in a search, which visits each node once, or along a daisy chain. Only a
-//! forwarder counts as a hop.
+//! one again only in a search, which visits each node once. Only a forwarder counts as a hop.
 #![no_std]
 
 pub mod abi;
@@ -46,6 +46,7 @@ pub mod node;
 mod reason;
 pub mod respond;
 pub mod runs;
+pub mod search;
 mod skb;
 pub mod stages;
 mod tables;
@@ -75,11 +76,11 @@ pub use nat::{
 };
 pub use reason::Reason;
 pub use skb::{NO_ROUTE, Skb};
-pub use tables::{SearchTables, Tables};
+pub use tables::Tables;
 pub use verdict::{Action, Verdict};
 pub use wire::{
     bytes::MacWords,
+    inner_source::InnerSource,
     ip::Side,
     packet::{Frame, Packet, RouteQuery, Tunnel},
-    previous_owners::PreviousOwners,
 };

@@ -46,6 +46,12 @@ pub trait TaskTables: NodeTables {
     /// The local task of this MAC.
     fn endpoint(&self, mac: MacWords) -> Option<&Endpoint>;
 
+    /// The local task of this MAC, if it is on the network. A MAC alone would open every network.
+    #[inline(always)]
+    fn endpoint_on(&self, vni: u32, mac: MacWords) -> Option<&Endpoint> {
+        self.endpoint(mac).filter(|endpoint| endpoint.vni == vni)
+    }
+
     /// What an address of an overlay network stands for.
     fn peer(&self, key: &PeerKey) -> Option<Peer>;
 }

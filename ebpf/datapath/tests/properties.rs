@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use proptest::prelude::*;
 use shoal_datapath::abi::{BACKENDS_MAX, BIG_RING_SIZE, PARTS, RING_SIZE, Slot};
 use shoal_datapath::wire::ip::{Family, V4, V6, mapped};
-use shoal_datapath::{PreviousOwners, hash, wire::checksum};
+use shoal_datapath::{InnerSource, hash, wire::checksum};
 
 /// The Internet checksum, the plain way.
 fn full(bytes: &[u8]) -> u16 {
@@ -21,13 +21,13 @@ proptest! {
     #[test]
     fn a_slot_and_a_mac_say_whom_they_were_given(
         backend in 0..BACKENDS_MAX, one in 0..BACKENDS_MAX, two in 0..BACKENDS_MAX,
-        open_only in any::<bool>(), is_daisy_chained in any::<bool>(), marks in any::<u8>(),
+        may_be_elsewhere in any::<bool>(), is_relayed in any::<bool>(), marks in any::<u8>(),
     ) {
         let slot = Slot::new(backend, [one, two]);
         prop_assert_eq!((slot.backend(), slot.previous_owners()), (backend, [one, two]));
         let (backends, ingress_marks) = ([one, two], marks & shoal_datapath::abi::INGRESS_MARKS);
-        let previous_owners = PreviousOwners { backends, open_only, is_daisy_chained, ingress_marks };
-        prop_assert_eq!(PreviousOwners::from_mac(&previous_owners.to_mac()), previous_owners);
+        let previous_owners = InnerSource { backends, may_be_elsewhere, is_relayed, ingress_marks };
+        prop_assert_eq!(InnerSource::from_mac(&previous_owners.to_mac()), previous_owners);
     }
 
     /// An IPv4 header is never all zero, so the two zeros of the sum do not come into it.

@@ -1542,7 +1542,7 @@ pub struct NodeDescription {
     /// of them.
     #[prost(string, repeated, tag = "11")]
     pub subnets: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Which features the daemon has: each level includes those below it. 0 for older releases.
+    /// Which features the daemon has: each level includes those below it.
     #[prost(uint32, tag = "12")]
     pub feature_level: u32,
     /// IP:PORT on which the node serves metrics. Empty if it serves none.
@@ -2823,7 +2823,7 @@ pub enum SchedulerFilter {
     MaxReplicas = 9,
     /// The task is on an encrypted network, and the node has no WireGuard.
     Wireguard = 10,
-    /// The node's release would ignore an option of the task.
+    /// The node's release would ignore an option of the task. Only a leader of 0.3.0 reports this.
     FeatureLevel = 11,
     /// A volume of the task is being moved, or its volumes are on different nodes.
     Volume = 12,
@@ -7422,14 +7422,13 @@ pub struct RouteNode {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The node's kernel sends back a first packet whose client its task does not have. An older one
-    /// would take it.
+    /// Always true. Nodes of 0.3.0 keep no client on a node without it.
     #[prost(bool, tag = "9")]
     pub keeps_clients: bool,
     /// Unset if the node has no WireGuard.
     #[prost(message, optional, tag = "10")]
     pub wireguard: ::core::option::Option<RouteWireguard>,
-    /// The node's kernel takes part in the search for a flow's task, or the node is down.
+    /// Always true. Nodes of 0.3.0 do not search for flows unless all nodes have it.
     #[prost(bool, tag = "11")]
     pub searches: bool,
     /// As in `ClusterSpec`.
@@ -7478,8 +7477,7 @@ pub struct RouteService {
     pub rate_limit: u32,
     #[prost(uint32, tag = "10")]
     pub client_rate_limit: u32,
-    /// The ports that have a `host_ip`. Apart from `ports`, so that an older node does not publish
-    /// them on all addresses.
+    /// The ports that have a `host_ip`. They are not in `ports`.
     #[prost(message, repeated, tag = "11")]
     pub bound_ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, optional, tag = "12")]

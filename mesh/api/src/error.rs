@@ -3,7 +3,7 @@
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use crate::{ErrorReason, compat};
+use crate::ErrorReason;
 
 const METADATA_KEY: &str = "shoal-reason";
 
@@ -18,19 +18,16 @@ pub struct Failure {
 }
 
 impl ErrorReason {
-    /// The reason of a gRPC error, also of an older release.
+    /// The reason of a gRPC error. Its message does not count.
     #[must_use]
     pub fn of(status: &Status) -> Self {
-        match status.metadata().get(METADATA_KEY) {
-            Some(name) => name.to_str().ok().and_then(Self::from_str_name).unwrap_or_default(),
-            None => compat::reason(status.message()),
-        }
+        let name = status.metadata().get(METADATA_KEY).and_then(|name| name.to_str().ok());
+        name.and_then(Self::from_str_name).unwrap_or_default()
     }
 
     /// Puts this reason on a gRPC error.
     #[must_use]
     pub fn tag(self, mut status: Status) -> Status {
-        debug_assert!(compat::is_recognised(self, status.message()), "{self:?}: {status}");
         status.metadata_mut().insert(METADATA_KEY, MetadataValue::from_static(self.as_str_name()));
         status
     }
@@ -58,9 +55,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_counts_only_where_an_older_release_sends_no_reason() {
-        let old = Status::not_found("secret \"update out of sequence\" not found");
-        assert_eq!(ErrorReason::of(&old), ErrorReason::VersionConflict);
-        assert_eq!(ErrorReason::of(&ErrorReason::Unspecified.tag(old)), ErrorReason::Unspecified);
+    fn only_the_tag_gives_an_error_its_reason() {
+        let status = || Status::not_found("secret \"update out of sequence\" not found");
+        assert_eq!(ErrorReason::of(&status()), ErrorReason::Unspecified);
+        let tagged = ErrorReason::VersionConflict.tag(status());
+        assert_eq!(ErrorReason::of(&tagged), ErrorReason::VersionConflict);
     }
 }

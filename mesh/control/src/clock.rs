@@ -8,7 +8,6 @@
 
 use std::time::Duration;
 
-use shoal_api::features::ManagerLevel as _;
 use shoal_api::time::Timestamp;
 use shoal_api::{Batch, Meta, TaskState, UpdateState};
 
@@ -74,7 +73,7 @@ impl ClockCorrection {
         // A host without a battery boots into a time before the cluster existed.
         let is_plausible = own.nanos() >= store.cluster()?.meta?.created_at_ns;
         let batch = Batch { now_ns: own.nanos(), rewound_from_ns: now.nanos(), ..Batch::default() };
-        (is_plausible && store.managers_support(batch.manager_level())).then_some(Self::Back(batch))
+        is_plausible.then_some(Self::Back(batch))
     }
 }
 

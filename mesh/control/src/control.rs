@@ -370,7 +370,7 @@ impl Control {
                 return;
             }
             Input::SessionClosed { session_id } => {
-                return self.roles.dispatcher_mut().closed(draft, &session_id, now);
+                return self.roles.dispatcher_mut().closed(&session_id);
             }
             Input::Heartbeat { session_id, caller, held_index, issuer_digest } => {
                 let heartbeat = Heartbeat { held_index, issuer_digest, now };

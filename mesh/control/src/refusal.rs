@@ -87,6 +87,13 @@ pub enum Refusal {
          that node first"
     )]
     OldJoiningNode { feature: &'static str },
+    /// The node's release cannot be in a cluster with this one.
+    #[error(
+        "the node runs release {version}, and a rolling upgrade starts from {0}: upgrade the node \
+         to {0} or later",
+        shoal_api::features::OLDEST_RELEASE
+    )]
+    OldRelease { version: String },
     /// The node would be a manager that cannot read the store.
     #[error("the node's release is too old to manage this cluster's state: upgrade the node")]
     OldManager,
@@ -135,8 +142,8 @@ pub enum Refusal {
     },
     /// A data-path address identifies a node, so two nodes cannot have the same.
     #[error(
-        "data path address {addr} belongs to node {name} ({id}), which is up: {}",
-        shoal_api::compat::ADDRESS_IN_USE
+        "data path address {addr} belongs to node {name} ({id}), which is up: choose another with \
+         --data-path-addr, or stop that node first"
     )]
     DataPathTaken {
         addr: String,
@@ -147,9 +154,8 @@ pub enum Refusal {
     },
     /// The tunnel does not translate between IPv4 and IPv6.
     #[error(
-        "{}: this node has {own}, and the cluster {other}. Choose another with --advertise-addr or \
-         --data-path-addr",
-        shoal_api::compat::OTHER_FAMILY
+        "all nodes need data path addresses of one IP family: this node has {own}, and the cluster \
+         {other}. Choose another with --advertise-addr or --data-path-addr"
     )]
     DataPathFamily { own: std::net::IpAddr, other: std::net::IpAddr },
     /// No packet from another host reaches a loopback address.
@@ -541,6 +547,7 @@ impl Refusal {
             | Self::Expired { .. }
             | Self::OldNode { .. }
             | Self::OldManager
+            | Self::OldRelease { .. }
             | Self::OldJoiningNode { .. }
             | Self::TooMany { .. }
             | Self::HealthPortTaken { .. }

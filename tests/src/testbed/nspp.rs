@@ -11,18 +11,17 @@ use std::net::Ipv4Addr;
 use anyhow::{Context as _, Result, ensure};
 use aya::Ebpf;
 use aya::programs::{TestRun, TestRunOptions, TestRunResult};
+use shoal_datapath::Reason;
 use shoal_datapath::abi::{Flow, Mac, NO_PREVIOUS_OWNERS, VNI_INGRESS, VNI_RETURN};
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
-use shoal_datapath::{PreviousOwners, Reason};
 
 use super::Hook;
 use super::kernel::{self, Loaded, object};
 use super::packet::{Packet, frame};
 use super::world::{
-    CLIENT, GATEWAY_MAC, HERE, INTERFACE, LEAVER, LEAVER_MAC, PREVIOUS_BACKEND, REMOTE_MAC,
-    ROUTER_MAC, SECOND_BACKEND, TASK, TASK_MAC, THERE, THERE_MAC, UPLINK_MAC, VXLAN_PORT, World,
-    flow,
+    CLIENT, GATEWAY_MAC, HERE, INTERFACE, LEAVER, LEAVER_MAC, LOCAL_BACKEND, REMOTE_MAC,
+    ROUTER_MAC, TASK, TASK_MAC, THERE, THERE_MAC, UPLINK_MAC, VXLAN_PORT, World, flow,
 };
 
 /// How long to measure.
@@ -100,8 +99,8 @@ fn from_node(mac: Mac, vni: u32, inner: &Packet) -> Packet {
     outer.udp_without_checksum(50_000, VXLAN_PORT).vxlan(vni, inner)
 }
 
-fn tunnelled(mac: Mac, owners: Mac, flags: u8, client: Ipv4Addr, port: u16) -> Packet {
-    let inner = frame(TASK_MAC, owners).ipv4(client, THERE).tcp_with(flags, port, 9090);
+fn tunnelled(mac: Mac, flags: u8, client: Ipv4Addr, port: u16) -> Packet {
+    let inner = frame(TASK_MAC, NO_PREVIOUS_OWNERS).ipv4(client, THERE).tcp_with(flags, port, 9090);
     from_node(mac, VNI_INGRESS, &inner.payload(&[7; 64]))
 }
 
@@ -136,7 +135,7 @@ fn subjects() -> Vec<Subject> {
             request(UPLINK_MAC, ip, (port, 9090))
         }),
         xdp("XDP: request from a node, passed", Reason::XdpForeign, 0, |ip, port| {
-            tunnelled(UPLINK_MAC, NO_PREVIOUS_OWNERS, ACK, ip, port)
+            tunnelled(UPLINK_MAC, ACK, ip, port)
         }),
         xdp("XDP: not published, passed", Reason::XdpForeign, 0, |ip, port| {
             request(UPLINK_MAC, ip, (port, 22))
@@ -151,14 +150,13 @@ fn subjects() -> Vec<Subject> {
             "TC: request from a node to its task",
             Reason::MeshDelivered,
             -TUNNEL,
-            |ip, port| tunnelled(OWN_MAC, NO_PREVIOUS_OWNERS, ACK, ip, port),
+            |ip, port| tunnelled(OWN_MAC, ACK, ip, port),
         ),
         uplink("TC: the same, retransmitted SYN", Reason::MeshDelivered, -TUNNEL, |ip, port| {
-            tunnelled(OWN_MAC, NO_PREVIOUS_OWNERS, SYN, ip, port)
+            tunnelled(OWN_MAC, SYN, ip, port)
         }),
-        uplink("TC: the same, on to a previous owner", Reason::MeshSecond, -TUNNEL, |ip, port| {
-            let owners = PreviousOwners::of([SECOND_BACKEND, PREVIOUS_BACKEND]).to_mac();
-            tunnelled(OWN_MAC, owners, ACK, ip, port)
+        uplink("TC: the same, returned for a search", Reason::MeshSecond, -TUNNEL, |ip, port| {
+            tunnelled(OWN_MAC, ACK, ip, port)
         }),
         uplink(
             "TC: response from a node to its client",
@@ -291,6 +289,9 @@ fn clients(flows: u32) -> impl Iterator<Item = (Ipv4Addr, u16)> {
 /// The tables, with the next hop to node 2 and the flows that responses need.
 fn world(subject: &Subject, flows: u32) -> World {
     let mut world = World::new();
+    if subject.reason == Reason::MeshSecond {
+        world.backends.entry(LOCAL_BACKEND).and_modify(|it| it.links.next_node = LOCAL_BACKEND);
+    }
     let node = world.nodes.get_mut(&2).expect("the world has node 2");
     node.ifindex = INTERFACE;
     if subject.hook != Hook::IngressXdp {

@@ -6,10 +6,11 @@ use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{DEFERRED_MAX, FlowKey, PIN_WAYS, RING_SIZE};
 use shoal_datapath::hash;
-use shoal_datapath::lb::pins::{self, Note, PinTables, pin_key};
-use shoal_datapath::lb::search_budget::{BudgetTables, Purpose};
-use shoal_datapath::lb::unanswered;
+use shoal_datapath::lb::select::pin_key;
 use shoal_datapath::node::Clock;
+use shoal_datapath::search::budget::{BudgetTables, Purpose};
+use shoal_datapath::search::pins::{self, Note, PinTables};
+use shoal_datapath::search::unanswered;
 use shoal_datapath::wire::ip::{Coverage, Family, Ip, V4, V6};
 use shoal_datapath::wire::protocol::Protocol;
 

@@ -49,11 +49,7 @@ fn a_port_without_tasks_refuses_and_counts_its_clients_behind_the_firewall() {
         Ok(())
     });
     (0..10).for_each(|_| becomes([Some(ConnectionRefused); 2]));
-    for (family, reason) in [
-        ("dropped_packets", "tc_reset"),
-        ("dropped_packets", "tc_no_task"),
-        ("packets", "tc_reset"),
-    ] {
+    for (family, reason) in [("dropped_packets", "tc_reset"), ("dropped_packets", "tc_no_task")] {
         cluster.wait("the refusals to be counted", 20, || {
             let metrics = cluster.lab.shoal("n2", &["metrics"])?;
             let name = format!("shoal_datapath_{family}_total");

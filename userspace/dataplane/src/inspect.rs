@@ -16,10 +16,11 @@ use shoal_datapath::abi::{
     SENDS_ENCRYPTED, SERVES, Slot, maps,
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port, slot};
-use shoal_datapath::lb::pins::{PinTables, Steered, pinned};
+use shoal_datapath::lb::Steered;
 use shoal_datapath::lb::rate_limit::Admission;
 use shoal_datapath::lb::screening::{Miss, Origin, ScreeningTables};
 use shoal_datapath::lb::select::{Choice, Details, choose};
+use shoal_datapath::search::pins::{PinTables, pinned};
 use shoal_datapath::wire::ip::{Coverage, Family, Ip, V4, V6};
 pub use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::wire::protocol::frontend_index;

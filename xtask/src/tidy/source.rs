@@ -69,7 +69,7 @@ fn wide(file: &File) -> Vec<String> {
 
 /// Product code that decides by the text of a gRPC error or of a status.
 fn matched_messages(file: &File) -> Vec<String> {
-    if file.path == "mesh/api/src/compat.rs" {
+    if file.path == "mesh/control/src/store/migration.rs" {
         return Vec::new();
     }
     let matches = |line: &str| {

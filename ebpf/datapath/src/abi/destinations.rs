@@ -108,13 +108,13 @@ pub struct Endpoint {
     pub prefix: [u8; 12],
     /// [`EGRESS`], or zero.
     pub flags: u16,
-    /// The upper half of the task's backend number. Apart from the other, where a former release
-    /// has zero: an upgrade takes the entries over as they are.
+    /// The upper half of the task's backend number. The layout is fixed, because an upgrade takes
+    /// the entries over as they are.
     pub backend_high: u16,
 }
 
 impl Endpoint {
-    /// The task's backend number; 0 where it is not known; then no previous owner is asked.
+    /// The task's backend number, or 0 if it is not known.
     #[inline(always)]
     #[must_use]
     pub const fn backend(&self) -> u32 {

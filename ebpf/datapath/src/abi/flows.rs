@@ -28,7 +28,7 @@ pub const TIME_WAIT: u8 = 0x04;
 /// handshake elsewhere, so this task must not reset it before a search.
 pub const PROVISIONAL: u8 = 0x08;
 /// The marks that an ingress node gives a flow. They have these bits in [`Uplink`](super::Uplink),
-/// in the [inner source MAC](super::PREVIOUS_OWNERS_MAC) and in [`Request`](super::Request), too.
+/// in the [inner source MAC](super::INNER_SOURCE) and in [`Request`](super::Request), too.
 pub const INGRESS_MARKS: u8 = VIA_INGRESS | NODE_LOCAL;
 
 /// Key of the flow table: a flow as the task sees it. Aligned, so that programs write it in words.

@@ -115,11 +115,11 @@ pub mod maps {
     pub const IP_IDS: &str = "IP_IDS";
     /// Source MACs of nodes' frames, besides their next hops.
     pub const OTHER_MACS: &str = "OTHER_MACS";
-    /// What searches have found; see [`pins`](crate::lb::pins).
+    /// What searches have found; see [`pins`](crate::search::pins).
     pub const PINS: &str = "PINS";
-    /// See [`search_budget`](crate::lb::search_budget).
+    /// See [`budget`](crate::search::budget).
     pub const SEARCH_BUDGETS: &str = "SEARCH_BUDGETS";
-    /// See [`unanswered`](crate::lb::unanswered).
+    /// See [`unanswered`](crate::search::unanswered).
     pub const UNANSWERED: &str = "UNANSWERED";
     /// What the stages of a search tell each other, per CPU.
     pub const MESSAGE: &str = "MESSAGE";

@@ -21,14 +21,14 @@ pub struct Slot(pub u64);
 
 impl Slot {
     pub(super) const FLAG_SHIFT: u32 = 57;
-    /// Flag: a flow of the slot may have a [pin](crate::lb::pins). Only programs set it, so a new
+    /// Flag: a flow of the slot may have a [pin](crate::search::pins). Only programs set it, so a new
     /// ring begins without.
     pub const PINNED: u64 = 1 << Self::FLAG_SHIFT;
     /// Flag: the slot has changed its owner lately, so a flow may have begun at another task.
     pub const MOVED: u64 = Self::PINNED << 1;
     /// Flag: the owner is the fallback for a task that is missing, and keeps no new clients.
     pub const FALLBACK: u64 = Self::PINNED << 2;
-    /// Flag of a packet's copy: it gets the mark [`OPEN_ONLY`](super::OPEN_ONLY).
+    /// Flag of a packet's copy: it gets the mark [`MAY_BE_ELSEWHERE`](super::MAY_BE_ELSEWHERE).
     pub const SEARCH: u64 = Self::PINNED << 3;
     /// Flag of a packet's copy: the frontend has this backend in place of a ring.
     pub const SOLE: u64 = Self::PINNED << 4;

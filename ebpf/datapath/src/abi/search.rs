@@ -1,4 +1,4 @@
-//! The state of [searches](crate::stages::search): their route, their messages and their tables.
+//! The state of [searches](crate::search): their route, their messages and their tables.
 
 /// Pins and notes in `PINS`, in sets of [`PIN_WAYS`].
 pub const PINS_MAX: u32 = 1 << 18;
@@ -16,8 +16,8 @@ pub const BUDGETS_MAX: u32 = 3 + 3 * SERVICE_BUDGETS;
 /// Entries of `UNANSWERED`.
 pub const UNANSWERED_MAX: u32 = 4_096;
 
-/// The route of a search through a service's backends, as this node sees it. All zero while the
-/// cluster has a node whose release cannot search.
+/// The route of a search through a service's backends, as this node sees it. It is all zero for a
+/// task that cannot have a flow yet.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Links {
@@ -30,10 +30,7 @@ pub struct Links {
     /// About how many queries a search of all nodes takes.
     pub cost: u16,
     /// 1 if the backend's node does not respond to this one.
-    pub suspected: u8,
-    /// [`NODE_LOCAL`](super::NODE_LOCAL), as a mask. To release 0.1.0, that mark would hide the
-    /// previous owners.
-    pub marks: u8,
+    pub suspected: u16,
 }
 
 impl Links {

@@ -1,6 +1,6 @@
 //! The programs that a hook ends in by a tail call.
 
-use super::{names::programs, sizes::PREVIOUS_OWNERS};
+use super::names::programs;
 use crate::Reason;
 
 /// Passes the table of stages to a macro: variant, module in [`stages`](crate::stages), and the
@@ -21,14 +21,10 @@ macro_rules! with_stages {
             Host: host, host_v4, host_v6;
             /// A request that needs a search for its task or its port, with a [`Request`].
             Begin: begin, begin_v4, begin_v6;
-            /// A new flow with session affinity, from [`Stage::Begin`] and back to it.
-            Affinity: affinity, affinity_v4, affinity_v6;
             /// A packet with a [`Message`](super::Message) for the ingress node.
             Search: search, search_v4, search_v6;
-            /// A packet with one for a task's node.
+            /// A search's query at a backend node, or a miss of that node.
             Query: query, query_v4, query_v6;
-            /// A segment for previous owners, in a cluster with an older release.
-            DaisyChain: daisy_chain, chain_v4, chain_v6;
             /// A packet for a task's own address, whose port may be another flow's.
             Direct: direct, direct_v4, direct_v6;
             /// An egress packet, unless its flow is known and up to date.
@@ -119,8 +115,6 @@ pub struct Request {
     pub mac_end: u16,
     /// The ring that its address and port stand for.
     pub service: u16,
-    /// Backends that may know its flow, in the order in which they are asked; 0 ends them.
-    pub previous_owners: [u32; PREVIOUS_OWNERS],
     /// The network that it came on; 0 for the ingress network.
     pub vni: u32,
     /// Port that the task listens on.
@@ -129,26 +123,61 @@ pub struct Request {
     pub ingress: u16,
     /// The hook that it came by.
     pub caller: Caller,
-    /// Who has named its task.
-    pub named_by: NamedBy,
-    /// See [`OPEN_ONLY`](super::OPEN_ONLY).
-    pub open_only: bool,
+    /// How it has come by its task.
+    pub delivery: Delivery,
     /// Its [`INGRESS_MARKS`](super::INGRESS_MARKS).
     pub marks: u8,
+    /// Zero.
+    pub pad: u8,
 }
 
-/// How a request came by its task.
+/// How a request has come by its task. This decides what happens if the task lacks its flow.
+///
+/// | Delivery | SYN | Other segment | Datagram |
+/// | --- | --- | --- | --- |
+/// | `Selected` | opens a flow | is searched for | opens a flow, unless it has a note |
+/// | `Sole` | opens a flow | opens a flow | opens a flow |
+/// | `MayHaveMoved` | opens a provisional flow | is searched for | is searched for |
+/// | `Renewal` | | | is searched for, even if the task has the flow |
+/// | `Searched` | opens a provisional flow | opens a flow | opens a flow |
+/// | `SearchedPartly` | opens a provisional flow | opens a flow | opens a provisional flow |
+///
+/// With session affinity, a new flow that a ring has sent to a task is also searched for if the
+/// task does not keep its client.
 #[repr(u8)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NamedBy {
-    /// The task is the ring's choice: the request has been at no task's node before.
-    Ring,
+pub enum Delivery {
+    /// The ring has selected the task.
+    Selected,
     /// The task has the published port for itself.
-    Port,
-    /// It was sent on, along a daisy chain or at the end of a search.
-    DaisyChain,
-    /// [`Stage::Affinity`] has chosen the task, which takes it.
-    Affinity,
+    Sole,
+    /// The ring has selected the task, but the slot or the floating IP has moved lately, or the
+    /// flow has a pin.
+    MayHaveMoved,
+    /// The datagram of a pinned session visits the ring's task to renew its
+    /// [note](crate::search::pins) there.
+    Renewal,
+    /// A search of all tasks has ended at this one. That confirms a provisional session.
+    Searched,
+    /// A search that has left tasks out has ended at this one. The task does not keep a new client,
+    /// and drops a segment whose connection has closed meanwhile.
+    SearchedPartly,
+}
+
+impl Delivery {
+    /// Whether a search has ended at the task.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_searched(self) -> bool {
+        matches!(self, Self::Searched | Self::SearchedPartly)
+    }
+
+    /// Whether the ingress node has no reason to think that another task has the flow.
+    #[inline(always)]
+    #[must_use]
+    pub const fn is_settled(self) -> bool {
+        matches!(self, Self::Selected | Self::Sole)
+    }
 }
 
 /// `REJECTION[0]`, per CPU, for [`Stage::Reject`]. Only programs write it, and all zero is a value.

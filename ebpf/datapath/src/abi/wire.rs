@@ -32,9 +32,9 @@ pub const VNI_INGRESS: u32 = 0xF0_0001;
 pub const VNI_RETURN: u32 = 0xF0_0002;
 /// VNI of the [path test](crate::tunnel::path_test).
 pub const VNI_PATH_TEST: u32 = 0xF0_0003;
-/// First of the VNIs of packets that are sent on, in a search or a daisy chain. The low 16 bits
-/// are the number of the ingress node, which need not be the outer source.
-pub const VNI_DAISY_CHAIN: u32 = 0xF1_0000;
+/// First of the VNIs of packets that a [search](crate::search) relays. The low 16 bits are the
+/// number of the ingress node, which need not be the outer source.
+pub const VNI_RELAY: u32 = 0xF1_0000;
 
 /// Bytes that the mesh puts before a packet: Ethernet, IPv4, UDP and VXLAN.
 pub const OVERHEAD: u32 = 14 + 20 + 8 + 8;
@@ -46,22 +46,14 @@ pub const L3_MAC: Mac = [0x02, 0, 0, 0, 0, 3];
 /// station. Linux 6.10 and later drop VXLAN packets whose inner source is no valid unicast address.
 /// [`INGRESS_MARKS`](super::INGRESS_MARKS) are added to it.
 ///
-/// The other five are: marks ([`OPEN_ONLY`], [`DAISY_CHAINED`]), with the upper three bits of two
-/// backends' numbers above them, the first one's lower; then the numbers' lower 16 bits, most
-/// significant byte first. There the packet's flow may be known if it is not where the packet goes.
-/// 0 stands for none, and after one without a number comes none with one, except in a datagram that
-/// renews a [note](crate::lb::pins).
-pub const PREVIOUS_OWNERS_MAC: u8 = 0x02;
-/// Mark: the task takes the packet only for a flow that it has open. What follows from that:
-///
-/// * A datagram from the ingress node is searched for otherwise.
-/// * A SYN opens a [provisional](super::PROVISIONAL) flow.
-/// * A segment in a daisy chain passes by a task that has the connection as closed.
-/// * At the end of a search, the task opens the flow but does not keep the client. A segment is
-///   dropped if its connection has closed meanwhile.
-pub const OPEN_ONLY: u8 = 1;
-/// Mark: a node has sent the packet on to a previous owner. On overlay networks, whose VNI cannot
-/// say it.
-pub const DAISY_CHAINED: u8 = 2;
+/// The second byte has the marks [`MAY_BE_ELSEWHERE`] and [`RELAYED`], and above them the upper
+/// three bits of two backend numbers, the first number's lower. The last four have the numbers'
+/// lower 16 bits, most significant byte first. The numbers are the previous owners of the packet's
+/// ring slot, or 0. Only a [renewal](super::Delivery::Renewal) has a second without a first.
+pub const INNER_SOURCE: u8 = 0x02;
+/// Mark: another task may have the packet's flow. [`Delivery`](super::Delivery) says what follows.
+pub const MAY_BE_ELSEWHERE: u8 = 1;
+/// Mark: a search has relayed the packet. Overlay networks need it, because their VNI cannot say so.
+pub const RELAYED: u8 = 2;
 /// Inner source MAC of a packet that has no previous owners.
-pub const NO_PREVIOUS_OWNERS: Mac = [PREVIOUS_OWNERS_MAC, 0, 0, 0, 0, 0];
+pub const NO_PREVIOUS_OWNERS: Mac = [INNER_SOURCE, 0, 0, 0, 0, 0];

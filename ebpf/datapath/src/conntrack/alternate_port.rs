@@ -36,14 +36,14 @@ pub fn find_client_port<T: ConntrackTables>(
     #[expect(clippy::range_plus_one, reason = "an inclusive range takes one more register")]
     for turn in 0..ALTERNATE_PORTS + 1 {
         let found = judge(asked, tables.flow(asked), flow, begins, tables);
-        if found.is_known(false) || found.rank() > best.rank() {
+        if found.is_known() || found.rank() > best.rank() {
             best = found;
         }
         let is_last = || match turn {
             0 => found.rank() == FREE && !tables.may_have_alternate(asked),
             _ => begins && found.is_unused(),
         };
-        if found.is_known(false) || is_last() {
+        if found.is_known() || is_last() {
             break;
         }
         asked.client_port = alternate_port(flow, turn);

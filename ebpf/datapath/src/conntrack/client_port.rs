@@ -73,10 +73,9 @@ impl ClientPort {
         self.0 & Self::UNUSED != 0
     }
 
-    /// * `open_only` - a flow that has ended does not count.
     #[inline(always)]
-    pub(crate) const fn is_known(self, open_only: bool) -> bool {
-        self.0 & Self::KNOWN != 0 && !(open_only && self.is_free())
+    pub(crate) const fn is_known(self) -> bool {
+        self.0 & Self::KNOWN != 0
     }
 
     #[inline(always)]

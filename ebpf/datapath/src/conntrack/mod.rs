@@ -1,9 +1,7 @@
 //! Connection tracking at a task's node.
 
 pub(crate) mod alternate_port;
-pub(crate) mod candidates;
 pub(crate) mod client_port;
-pub(crate) mod daisy_chain;
 pub mod events;
 pub(crate) mod flow;
 pub(crate) mod former_task;

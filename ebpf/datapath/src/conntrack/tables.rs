@@ -6,7 +6,6 @@ use crate::{
     conntrack::state::{Events, Segment},
     conntrack::table::Lookup,
     lb::LbTables,
-    lb::pins::Note,
     node::{Clock, TaskTables},
 };
 
@@ -53,13 +52,6 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
     /// [`observe`](crate::conntrack::events::observe) in these tables: the kernel has it as a
     /// function of its own.
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events);
-
-    /// [`is_noted`](crate::lb::pins::is_noted) in these tables: the kernel has it as a function of
-    /// its own.
-    fn is_noted(&self, key: &FlowKey, note: Note) -> bool;
-
-    /// The same for [`note`](crate::lb::pins::note).
-    fn note(&self, key: &FlowKey, note: Note);
 
     /// [`visit`](crate::lb::affinity::visit) in these tables: the kernel has it as a function of
     /// its own.

@@ -14,26 +14,26 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, DIRECT_RETURN, EGRESS, Endpoint, Flow, FlowKey, INGRESS_MARKS,
-        NODE_LOCAL, NamedBy, PROVISIONAL, Request, Slot, Stage, VIA_INGRESS, VNI_INGRESS,
+        Caller, Config, Counter, DIRECT_RETURN, Delivery, EGRESS, Endpoint, Flow, FlowKey,
+        INGRESS_MARKS, NODE_LOCAL, PROVISIONAL, Request, Slot, Stage, VIA_INGRESS, VNI_INGRESS,
         VNI_RETURN,
     },
-    conntrack::daisy_chain::endpoint_on,
     conntrack::flow::is_same,
     conntrack::state::{Kind, Segment, stamp},
     conntrack::table::Lookup,
     conntrack::track::{self, kind_of, new_flow},
     handover::{Decision, leave_to, reject},
-    lb::pins::Note,
     lb::select::Choice,
     nat::{dnat, snat},
+    search::miss::may_have_affinity,
+    search::pins::Note,
     skb::longest,
     tunnel::encap::encapsulate,
     tunnel::exit::{by_cached_hop, direct_uplink, to_client},
     wire::bytes::mac_words,
+    wire::inner_source::InnerSource,
     wire::ip::{Family, Ip},
     wire::packet::put_macs,
-    wire::previous_owners::PreviousOwners,
     wire::protocol::{Protocol, begins},
 };
 use core::hint::cold_path;
@@ -53,21 +53,20 @@ pub(crate) fn forward_request<F: Family, P: Skb, T: Tables>(
     let Choice { service, target_port, hash, slot, backend, marks, .. } = *choice;
     let marks =
         marks | if caller == Caller::Uplink { ingress_marks(packet, config, tables) } else { 0 };
-    let open_only = slot.has(Slot::SEARCH);
+    let source = InnerSource { ingress_marks: marks, ..InnerSource::in_slot(slot) };
     let (mac_start, mac_end) = mac_words(&backend.mac);
     if backend.node == config.node {
         let request = Request {
             mac_start,
             mac_end,
             service,
-            previous_owners: slot.previous_owners(),
             vni: 0,
             target_port,
             ingress: config.node,
             caller,
-            named_by: if slot.has(Slot::SOLE) { NamedBy::Port } else { NamedBy::Ring },
-            open_only,
+            delivery: if slot.has(Slot::SOLE) { Delivery::Sole } else { source.delivery() },
             marks,
+            pad: 0,
         };
         return deliver_request(packet, ip, &request, config, tables, add);
     }
@@ -76,8 +75,7 @@ pub(crate) fn forward_request<F: Family, P: Skb, T: Tables>(
         return Ok(reject(Reason::TcTooBig, node.inner_mtu, tables));
     }
     // The inner MACs name the task and its ring slot's previous owners.
-    let owners = PreviousOwners { ingress_marks: marks, ..PreviousOwners::in_slot(slot) };
-    if !put_macs(packet, [(mac_start, mac_end), owners.words()]) {
+    if !put_macs(packet, [(mac_start, mac_end), source.words()]) {
         return Err(Reason::TcRefused);
     }
     let sent = encapsulate(packet, ip, (VNI_INGRESS, hash), (node, config), tables);
@@ -102,8 +100,8 @@ pub(crate) fn deliver_request<F: Family, P: Skb, T: Tables>(
         return Err(Reason::FlowReflected);
     }
     if ip.is_plain
-        && request.is_first_hop()
-        && let Some(endpoint) = endpoint_on(request.vni, request.mac(), tables)
+        && !request.delivery.is_searched()
+        && let Some(endpoint) = tables.endpoint_on(request.vni, request.mac())
         && let Some(address) = F::address_of(endpoint)
         && let key = (FlowKey { task: F::wide(address), ..request.key(ip) })
         && track_request(packet, ip, (request, endpoint), &key, tables, add)
@@ -145,16 +143,14 @@ fn track_request<F: Family, P: Skb, T: Tables>(
     cold_path();
     let is_session = || flow.state().is_session(segment.number) && !flow.state().has(PROVISIONAL);
     if kind == Kind::Udp
-        && !(is_known && is_session() && !request.is_renewal())
-        && (request.open_only || tables.is_noted(key, Note::SESSION))
+        && !(is_known && is_session() && request.delivery != Delivery::Renewal)
+        && (!request.delivery.is_settled() || tables.is_noted(key, Note::SESSION))
     {
         return false;
     }
     let opens = begins(segment.flags) || kind == Kind::Udp && !is_known;
     let needs_search = match opens {
-        true => {
-            request.needs_affinity(endpoint, tables) || request.is_misdirected(endpoint, tables)
-        }
+        true => may_have_affinity(endpoint, tables) || request.is_misdirected(endpoint, tables),
         // After a connection's end, its port's segments may be those of another task.
         false => !is_known || flow.state().has_ended() && !flow.state().awaits_last(),
     };

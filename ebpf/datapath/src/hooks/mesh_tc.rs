@@ -1,25 +1,24 @@
 //! TC behind the tunnel: what is for local tasks, and replies on their way out to clients.
 //!
-//! Only nodes of the cluster are believed, as the [`source_check`] tells them; of a packet sent
-//! on, also in what they say of its ingress node. A request carries all that is needed to
-//! deliver and to answer it, so a forgotten flow comes back if its port is free. A reply leaves
-//! only with an address of this node as its source: nothing foreign comes from here.
+//! Only nodes of the cluster are believed, as the [source check](crate::tunnel::source_check) tells
+//! them; of a relayed packet, also in what they say of its ingress node. A request carries all that
+//! is needed to deliver and to answer it, so a forgotten flow comes back if its port is free. A
+//! reply leaves only with an address of this node as its source: nothing foreign comes from here.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, Endpoint, HAS_BOUND, NamedBy, Request, Stage, TAG_OFFER,
-        VNI_DAISY_CHAIN, VNI_INGRESS, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RETURN,
+        Caller, Config, Counter, Endpoint, HAS_BOUND, Request, Stage, TAG_OFFER, VNI_INGRESS,
+        VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RELAY, VNI_RETURN,
     },
-    conntrack::daisy_chain::endpoint_on,
     handover::{Decision, conclude, leave_to, or_drop, weight},
     hooks::fast_path::{deliver_request, send_response},
     hooks::own_address,
-    tunnel::source_check,
+    tunnel::source_check::arrival,
+    wire::inner_source::InnerSource,
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6},
     wire::layout::eth,
     wire::packet::{ethertype, macs, macs_in_words},
-    wire::previous_owners::PreviousOwners,
     wire::protocol::frontend_index,
 };
 
@@ -59,20 +58,6 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     request_to_task(packet, &ip, route, config, tables, add)
 }
 
-/// A packet's VNI, and the node that has sent it.
-#[inline(always)]
-pub(crate) fn arrival<P: Skb, T: Tables>(
-    packet: &P,
-    config: &Config,
-    tables: &T,
-) -> Result<(u32, u16), Reason> {
-    if packet.vlan().is_some_and(|vlan| vlan != 0) {
-        return Err(Reason::MeshMalformed);
-    }
-    let tunnel = packet.tunnel().ok_or(Reason::MeshNoTunnel)?;
-    Ok((tunnel.vni, source_check::behind_tunnel(packet, &tunnel, config, tables)?))
-}
-
 /// What its VNI says of a request.
 #[derive(Clone, Copy)]
 pub(crate) struct Route {
@@ -80,26 +65,26 @@ pub(crate) struct Route {
     pub vni: u32,
     /// The ingress node's number; 0 on an overlay network.
     ingress: u16,
-    /// Whether another task's node has sent it on.
-    is_daisy_chained: bool,
+    /// Whether a search has relayed it.
+    is_relayed: bool,
 }
 
 impl Route {
     #[inline(always)]
     pub(crate) fn of<T: Tables>(vni: u32, sender: u16, tables: &T) -> Result<Self, Reason> {
         if vni == VNI_INGRESS {
-            return Ok(Self { vni: 0, ingress: sender, is_daisy_chained: false });
+            return Ok(Self { vni: 0, ingress: sender, is_relayed: false });
         }
         if is_overlay(vni) {
-            return Ok(Self { vni, ingress: 0, is_daisy_chained: false });
+            return Ok(Self { vni, ingress: 0, is_relayed: false });
         }
-        if vni & !0xffff != VNI_DAISY_CHAIN {
+        if vni & !0xffff != VNI_RELAY {
             return Err(Reason::MeshUnknownVni);
         }
         // The outer source is a node's that sent it on. The one that it names must be one, too.
         let ingress = (vni & 0xffff) as u16;
         tables.live_node(ingress).ok_or(Reason::MeshStranger)?;
-        Ok(Self { vni: 0, ingress, is_daisy_chained: true })
+        Ok(Self { vni: 0, ingress, is_relayed: true })
     }
 }
 
@@ -116,7 +101,7 @@ fn addressed_task<'t, F: Family, P: Skb, T: Tables>(
     vni: u32,
     tables: &'t T,
 ) -> Option<&'t Endpoint> {
-    let endpoint = endpoint_on(vni, macs_in_words(packet)?[0], tables)?;
+    let endpoint = tables.endpoint_on(vni, macs_in_words(packet)?[0])?;
     (F::address_of(endpoint)? == F::addresses(packet)?[1]).then_some(endpoint)
 }
 
@@ -126,15 +111,15 @@ fn addressed_task<'t, F: Family, P: Skb, T: Tables>(
 pub(crate) fn request_to_task<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
     ip: &Ip<F>,
-    Route { vni, ingress, is_daisy_chained }: Route,
+    Route { vni, ingress, is_relayed }: Route,
     config: &Config,
     tables: &T,
     add: Counter,
 ) -> Decision {
     let [(mac_start, mac_end), _] = macs_in_words(packet).ok_or(Reason::MeshMalformed)?;
     let [_, source] = macs(packet).ok_or(Reason::MeshMalformed)?;
-    let previous_owners = PreviousOwners::from_mac(&source);
-    let (service, target_port, is_daisy_chained) = if vni == 0 {
+    let source = InnerSource::from_mac(&source);
+    let (service, target_port, is_relayed) = if vni == 0 {
         // Without its frontend the task's port is not known: the flow ends with the publication. A
         // frontend with a backend of its own answers at its own node alone.
         let index = frontend_index(ip.protocol, ip.destination_port);
@@ -146,12 +131,10 @@ pub(crate) fn request_to_task<F: Family, P: Skb, T: Tables>(
         if frontend.service == 0 || frontend.backend != 0 {
             return Err(Reason::MeshNotPublished);
         }
-        (frontend.service, frontend.target_port, is_daisy_chained)
+        (frontend.service, frontend.target_port, is_relayed)
     } else {
         match tables.peer(&F::peer(ip.destination, vni)) {
-            Some(peer) if peer.ring != 0 => {
-                (peer.ring, ip.destination_port, previous_owners.is_daisy_chained)
-            }
+            Some(peer) if peer.ring != 0 => (peer.ring, ip.destination_port, source.is_relayed),
             Some(_) => return Err(Reason::MeshNoEndpoint),
             None => return Err(Reason::MeshNoPeer),
         }
@@ -160,14 +143,13 @@ pub(crate) fn request_to_task<F: Family, P: Skb, T: Tables>(
         mac_start,
         mac_end,
         service,
-        previous_owners: previous_owners.backends,
         vni,
         target_port,
         ingress,
         caller: Caller::Mesh,
-        named_by: if is_daisy_chained { NamedBy::DaisyChain } else { NamedBy::Ring },
-        open_only: previous_owners.open_only,
-        marks: previous_owners.ingress_marks,
+        delivery: InnerSource { is_relayed, ..source }.delivery(),
+        marks: source.ingress_marks,
+        pad: 0,
     };
     deliver_request(packet, ip, &request, config, tables, add)
 }

@@ -10,9 +10,7 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{
-        Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, NamedBy, Peer, Request, Stage,
-    },
+    abi::{Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Peer, Request, Stage},
     conntrack::{former_task, hairpin, track},
     handover::{Decision, conclude, discard, leave_to, weight},
     hooks::fast_path::deliver_request,
@@ -23,9 +21,9 @@ use crate::{
     tunnel::encap::encapsulate,
     wire::bytes::{MacWords, mac_words},
     wire::echo,
+    wire::inner_source::InnerSource,
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
     wire::packet::{ethertype, put_macs},
-    wire::previous_owners::PreviousOwners,
     wire::protocol::begins,
 };
 
@@ -193,9 +191,9 @@ fn ask<F: Family, P: Skb, T: Tables>(
         return Err(Reason::TaskNoBackend);
     }
     tables.count_service(ring, add);
-    let previous_owners = PreviousOwners::in_slot(slot);
+    let source = InnerSource::in_slot(slot);
     if backend.node != config.node {
-        let macs = [mac_words(&backend.mac), previous_owners.words()];
+        let macs = [mac_words(&backend.mac), source.words()];
         return tunnel(packet, ip, macs, backend.node, vni, tables, config);
     }
     let (mac_start, mac_end) = mac_words(&backend.mac);
@@ -203,14 +201,13 @@ fn ask<F: Family, P: Skb, T: Tables>(
         mac_start,
         mac_end,
         service: ring,
-        previous_owners: previous_owners.backends,
         vni,
         target_port: ip.destination_port,
         ingress: 0,
         caller: Caller::Overlay,
-        named_by: NamedBy::Ring,
-        open_only: previous_owners.open_only,
+        delivery: source.delivery(),
         marks: 0,
+        pad: 0,
     };
     if is_own_slot {
         tables.hand_over(&request);

@@ -13,10 +13,10 @@ use crate::{
     runs,
     tunnel::outer::{Outer, has_checksum, overhead, put_inner_macs},
     wire::bytes::{MacWords, mac_words},
+    wire::inner_source::InnerSource,
     wire::ip::{Family, Ip, V4, V6, is_mapped},
     wire::layout::eth,
     wire::packet::{Frame, Head, macs_in_words},
-    wire::previous_owners::PreviousOwners,
 };
 
 /// Bytes from the outer Ethernet header to the inner one's end, between IPv4 nodes.
@@ -47,7 +47,7 @@ impl Target {
 
 #[inline(always)]
 const fn source_mac(slot: Slot, ingress_marks: u8) -> MacWords {
-    PreviousOwners { ingress_marks, ..PreviousOwners::in_slot(slot) }.words()
+    InnerSource { ingress_marks, ..InnerSource::in_slot(slot) }.words()
 }
 
 /// The node of this number, if XDP may send a packet there.

@@ -4,12 +4,9 @@ pub mod affinity;
 pub mod deny_bitmap;
 pub(crate) mod floating;
 pub(crate) mod host_network;
-pub mod pins;
 pub mod rate_limit;
 pub mod screening;
-pub mod search_budget;
 pub mod select;
 mod tables;
-pub mod unanswered;
 
-pub use tables::LbTables;
+pub use tables::{LbTables, Steered};

@@ -2,7 +2,7 @@
 //!
 //! Every node holds the same ring and the hash leaves the node out, so the answer does not depend
 //! on where the client's packet came in. Only a service that prefers nearby tasks has another ring,
-//! for the addresses that no other node serves. The only state is the [pins](super::pins) of flows
+//! for the addresses that no other node serves. The only state is the [pins](crate::search::pins) of flows
 //! that are not at the ring's task.
 
 use crate::{
@@ -11,9 +11,8 @@ use crate::{
         LEFT_TO_HOST, NODE_LOCAL, PREVIOUS_OWNERS, PRIVATE, SERVES, Slot, ring_key,
     },
     hash,
-    lb::pins::{Steered, pin_key},
     lb::screening::{Arrival, Miss, Origin, SCREENED},
-    lb::{LbTables, host_network},
+    lb::{LbTables, Steered, host_network},
     node::NodeTables,
     wire::ip::{Coverage, Family, Ip, tcp_flags},
     wire::layout::udp,
@@ -137,7 +136,6 @@ pub fn choose<'t, F: Family, T: LbTables>(
     // Other nodes' own clients may have the same source, such as a load balancer's address.
     const { assert!(PRIVATE == NODE_LOCAL as u32) };
     let marks = if origin.is_local() { NODE_LOCAL } else { (own & PRIVATE) as u8 };
-    let marks = marks & backend.links.marks;
     Ok(Choice { service, target_port, hash, ring, slot, backend, marks })
 }
 
@@ -220,6 +218,17 @@ pub(crate) fn steer<F: Family, T: LbTables>(
         return slot;
     }
     tables.steer(slot, (pin_key(ip, service), service), packet)
+}
+
+/// The key of a flow's pin.
+#[inline(always)]
+#[must_use]
+pub fn pin_key<F: Family>(ip: &Ip<F>, service: u16) -> u64 {
+    let rest = u64::from(service) << 8 | u64::from(ip.protocol.number());
+    hash::flow_hash(
+        [&F::wide(ip.source), &F::wide(ip.destination)],
+        rest << 32 | u64::from(ip.ports()),
+    )
 }
 
 /// The place of a request that this node has sent, and has got back in a search.

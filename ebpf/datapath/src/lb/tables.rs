@@ -2,10 +2,23 @@
 
 use crate::{
     abi::{Address, Backend, Frontend, Links, Slot},
-    lb::pins::Steered,
     lb::screening::{Arrival, Miss, ScreeningTables, screen},
     node::NodeTables,
 };
+
+/// The kinds of packet that [`LbTables::steer`] tells apart.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Steered {
+    /// Begins a connection, whose ports a pinned one may have had.
+    Syn,
+    /// Any other TCP packet.
+    Segment,
+    /// A whole datagram.
+    Datagram,
+    /// A fragment of one, or an ICMP error about one.
+    Fragment,
+}
 
 /// Frontends, rings and backends.
 pub trait LbTables: NodeTables + ScreeningTables {
@@ -48,14 +61,14 @@ pub trait LbTables: NodeTables + ScreeningTables {
         self.backend(self.slot(service.into(), 0)?.backend())
     }
 
-    /// The links of any backend of a service, if all nodes can search.
+    /// The links of any backend of a service.
     #[inline(always)]
     fn links_of(&self, service: u16) -> Option<&Links> {
         let links = &self.any_backend(service)?.links;
         (links.next_node != 0).then_some(links)
     }
 
-    /// [`steer`](crate::lb::pins::steer) in these tables: the kernel has it as a function of its
+    /// [`steer`](crate::search::pins::steer) in these tables: the kernel has it as a function of its
     /// own.
     fn steer(&self, slot: Slot, flow: (u64, u16), packet: Steered) -> Slot;
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     Reason, Skb, Verdict,
-    abi::{Backend, Caller, Endpoint, FlowKey, NamedBy, PROVISIONAL, Request},
+    abi::{Backend, Caller, Endpoint, FlowKey, PROVISIONAL, Request},
     conntrack::flow::request_key,
     conntrack::state::Segment,
     conntrack::track::client_segment,
@@ -12,7 +12,7 @@ use crate::{
     wire::bytes::MacWords,
     wire::ip::{Family, Ip},
     wire::packet::Packet,
-    wire::protocol::{SYN, TCP, UDP},
+    wire::protocol::SYN,
 };
 
 impl Request {
@@ -33,22 +33,12 @@ impl Request {
         Segment { marks: self.marks, node: self.ingress, ..client_segment(packet, ip, tables) }
     }
 
-    /// Its segment, with [`PROVISIONAL`] if that is a SYN which another task may have got before.
-    /// Without a branch, as below.
+    /// Marks its segment as [`PROVISIONAL`] if that is a SYN which another task may have got before.
     #[inline(always)]
     pub(crate) const fn marked(&self, segment: Segment) -> Segment {
-        let mark = ((segment.flags / SYN) & self.open_only as u8) * PROVISIONAL;
+        // A branch here would double the verifier's work on the rest of the program.
+        let mark = ((segment.flags / SYN) & !self.delivery.is_settled() as u8) * PROVISIONAL;
         Segment { marks: segment.marks | mark, ..segment }
-    }
-
-    /// [`PROVISIONAL`] if it is a datagram that a complete search has brought here, else 0; and the
-    /// same for an incomplete one. Without a branch, which would double the verifier's work.
-    #[inline(always)]
-    pub(crate) const fn after_search(&self, key: &FlowKey) -> (u8, u8) {
-        const { assert!(NamedBy::Ring as u8 | NamedBy::Port as u8 == 1 && UDP & 1 > TCP & 1) };
-        let is_searched = self.named_by as u8 >> 1 & key.protocol.to_le_bytes()[0] & 1;
-        let is_incomplete = is_searched & self.open_only as u8;
-        ((is_searched ^ is_incomplete) * PROVISIONAL, is_incomplete * PROVISIONAL)
     }
 
     /// Whether another node has named a task of another service. A task whose backend is not
@@ -82,39 +72,7 @@ impl Request {
         if self.caller.is_ingress() { UPLINK } else { self.vni }
     }
 
-    /// Whether it has been at no other task's node.
-    #[inline(always)]
-    pub(crate) fn is_first_hop(&self) -> bool {
-        self.named_by != NamedBy::DaisyChain
-    }
-
-    /// Whether it is the datagram that [renews a note](crate::lb::pins). Its task must not take it,
-    /// even if it has served the session a moment ago, while the pinned task was suspected.
-    #[inline(always)]
-    pub(crate) const fn is_renewal(&self) -> bool {
-        self.previous_owners[0] == 0 && self.previous_owners[1] != 0
-    }
-
-    /// Whether a miss begins a [search](crate::stages::search), and not a daisy chain.
-    #[inline(always)]
-    pub(crate) fn may_search<T: LbTables>(&self, tables: &T) -> bool {
-        self.named_by == NamedBy::Ring && tables.links_of(self.service).is_some()
-    }
-
-    /// Whether [`affinity`](crate::stages::affinity) must choose the task of a new flow.
-    #[inline(always)]
-    pub(crate) fn needs_affinity<T: LbTables>(&self, endpoint: &Endpoint, tables: &T) -> bool {
-        match self.named_by {
-            NamedBy::Ring | NamedBy::Port => {
-                // The ingress node may hear of a task a moment before the task's own node does.
-                tables.backend(endpoint.backend()).is_none_or(|it| it.affinity != 0 || it.node == 0)
-            }
-            NamedBy::DaisyChain => true,
-            NamedBy::Affinity => false,
-        }
-    }
-
-    /// Of the reasons of TC at the uplink, behind the tunnel and at a task, the caller's.
+    /// Selects the calling hook's counter.
     #[inline(always)]
     pub(crate) const fn reason(&self, uplink: Reason, mesh: Reason, task: Reason) -> Reason {
         match self.caller {

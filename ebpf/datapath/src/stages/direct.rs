@@ -62,7 +62,7 @@ fn track<F: Family, P: Skb, T: Tables>(
     let mut flow = new_flow(&ip, if is_tcp { Kind::Direct } else { Kind::Udp }, segment);
     let begins = begins(segment.flags);
     let found = tables.find_client_port(&key, &flow, begins);
-    let is_known = found.is_known(false);
+    let is_known = found.is_known();
     if is_tcp && !begins && !is_known {
         return Ok(());
     }

@@ -5,9 +5,10 @@ use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{Counter, VNI_PATH_TEST},
     handover::{Decision, conclude, or_drop, weight},
-    hooks::mesh_tc::{Route, arrival, request_to_task},
+    hooks::mesh_tc::{Route, request_to_task},
     nat::headers::read_irregular,
     tunnel::path_test,
+    tunnel::source_check::arrival,
     wire::ip::Family,
 };
 

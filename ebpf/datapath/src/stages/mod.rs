@@ -2,11 +2,9 @@
 //!
 //! A stage parses the packet again, and counts it in its hook's place.
 
-pub mod affinity;
 pub mod answer;
 pub mod begin;
 pub mod bind;
-pub mod daisy_chain;
 mod deliver;
 pub mod direct;
 pub mod egress;
@@ -19,7 +17,6 @@ pub mod offer;
 pub mod overlay;
 pub mod query;
 pub mod reject;
-mod relay;
 pub mod search;
 pub mod tag;
 pub mod task;

@@ -5,7 +5,7 @@ use crate::{
     abi::TAG_OFFER,
     bypass::{context::Context, receiver, segment::Segment},
     handover::{Decision, conclude, or_drop, weight},
-    hooks::mesh_tc::arrival,
+    tunnel::source_check::arrival,
     wire::ip::Family,
     wire::layout::eth,
 };

@@ -72,12 +72,26 @@ pub(crate) fn other_mac<P: Packet>(packet: &P, node: &Node) -> Option<OtherMac> 
     (node.flags & ANY_WAY != 0).then_some(OtherMac { node: node.number, mac: mac_number(from) })
 }
 
+/// A packet's VNI, and the node that has sent it.
+#[inline(always)]
+pub(crate) fn arrival<P: Skb, T: TunnelTables>(
+    packet: &P,
+    config: &Config,
+    tables: &T,
+) -> Result<(u32, u16), Reason> {
+    if packet.vlan().is_some_and(|vlan| vlan != 0) {
+        return Err(Reason::MeshMalformed);
+    }
+    let tunnel = packet.tunnel().ok_or(Reason::MeshNoTunnel)?;
+    Ok((tunnel.vni, behind_tunnel(packet, &tunnel, config, tables)?))
+}
+
 /// Number of the node that a packet out of a tunnel is from.
 ///
 /// # Errors
 /// The reason to drop it for.
 #[inline(always)]
-pub(crate) fn behind_tunnel<P: Skb, T: TunnelTables>(
+fn behind_tunnel<P: Skb, T: TunnelTables>(
     packet: &P,
     tunnel: &Tunnel,
     config: &Config,

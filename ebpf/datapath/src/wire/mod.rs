@@ -3,9 +3,8 @@
 pub mod bytes;
 pub mod checksum;
 pub(crate) mod echo;
+pub mod inner_source;
 pub mod ip;
 pub mod layout;
-mod message;
 pub mod packet;
-pub mod previous_owners;
 pub mod protocol;

@@ -16,10 +16,9 @@ use shoal_datapath::{
         state::{Events, Segment},
         table::{ATTEMPTS, Change, Lookup, Storage as _, Written},
     },
-    lb::pins::Note,
 };
 
-use super::{Maps, clients, flow_storage::Scratch, global_functions, search};
+use super::{Maps, clients, flow_storage::Scratch, global_functions};
 use crate::opaque::{opaque, opaque_ref};
 
 // [`Written`] as numbers, in the lowest bits of a result.
@@ -125,18 +124,6 @@ impl ConntrackTables for Maps {
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {
         // SAFETY: they are references.
         unsafe { global_functions::observe(key, flow, events.0) };
-    }
-
-    #[inline(always)]
-    fn is_noted(&self, key: &FlowKey, note: Note) -> bool {
-        // SAFETY: it is a reference.
-        unsafe { search::find_note(key, note.0) }
-    }
-
-    #[inline(always)]
-    fn note(&self, key: &FlowKey, note: Note) {
-        // SAFETY: it is a reference.
-        unsafe { search::write_note(key, note.0) };
     }
 
     #[inline(always)]

@@ -34,8 +34,7 @@ use shoal_datapath::{
     handover::StageTables,
     hash::{big_slot, slot},
     lb::{
-        LbTables,
-        pins::Steered,
+        LbTables, Steered,
         screening::{Arrival, Miss},
     },
     node::{Clock, NodeTables, TaskTables},

@@ -1,4 +1,4 @@
-//! The maps of [searches](shoal_datapath::stages::search), behind
+//! The maps of [searches](shoal_datapath::search), behind
 //! [global functions](super::global_functions).
 
 use aya_ebpf::{
@@ -6,16 +6,16 @@ use aya_ebpf::{
     macros::btf_map,
 };
 use shoal_datapath::{
-    SearchTables,
     abi::{
         BIG_RING_SIZE, BUDGETS_MAX, Flow, FlowKey, Message, PINS_ENTRIES, PINS_MAX, RING_SIZE,
         Ring, Slot, UNANSWERED_MAX,
     },
     hash::{big_slot, slot},
-    lb::pins::{self, Note, PinTables, Steered},
-    lb::search_budget::BudgetTables,
-    lb::unanswered::UnansweredTables,
-    stages::query,
+    lb::Steered,
+    search::budget::BudgetTables,
+    search::pins::{self, Note, PinTables},
+    search::unanswered::UnansweredTables,
+    search::{SearchTables, backend},
     word::Word,
 };
 
@@ -56,7 +56,7 @@ pub extern "C" fn steer_flow(slot: u64, key: u64, service: u16, packet: u32) -> 
 /// `key` is a reference or null.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn find_note(key: *const FlowKey, note: u32) -> bool {
+unsafe extern "C" fn find_note(key: *const FlowKey, note: u32) -> bool {
     // SAFETY: as the caller promises.
     unsafe { key.as_ref() }.is_some_and(|key| pins::is_noted(&Maps, key, Note(note)))
 }
@@ -67,7 +67,7 @@ pub unsafe extern "C" fn find_note(key: *const FlowKey, note: u32) -> bool {
 /// As above.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub unsafe extern "C" fn write_note(key: *const FlowKey, note: u32) -> bool {
+unsafe extern "C" fn write_note(key: *const FlowKey, note: u32) -> bool {
     // SAFETY: as the caller promises.
     unsafe { key.as_ref() }.map(|key| pins::note(&Maps, key, Note(note))).is_some()
 }
@@ -85,7 +85,7 @@ unsafe extern "C" fn query_task(
 ) -> u32 {
     // SAFETY: as the caller promises.
     let (Some(key), Some(flow)) = (unsafe { (key.as_mut(), flow.as_ref()) }) else { return 0 };
-    query::query_task(key, (flow, is_syn), (service, number), &Maps)
+    backend::query_task(key, (flow, is_syn), (service, number), &Maps)
 }
 
 #[unsafe(no_mangle)]
@@ -140,6 +140,18 @@ impl SearchTables for Maps {
     #[inline(always)]
     fn pin(&self, key: u64, backend: u32) {
         write_pin(key, backend);
+    }
+
+    #[inline(always)]
+    fn is_noted(&self, key: &FlowKey, note: Note) -> bool {
+        // SAFETY: it is a reference.
+        unsafe { find_note(key, note.0) }
+    }
+
+    #[inline(always)]
+    fn note(&self, key: &FlowKey, note: Note) {
+        // SAFETY: it is a reference.
+        unsafe { write_note(key, note.0) };
     }
 
     #[inline(always)]

@@ -47,16 +47,16 @@ macro_rules! options {
 }
 
 options! {
-    "--affinity", 0, endpoint.affinity, |text| affinity(text).map(i32::from);
-    "--allow-from", 0, endpoint.allow_from, networks;
-    "--deny-from", 2, endpoint.deny_from, denied;
-    "--limit-rate", 2, endpoint.rate_limit, rate::parse;
-    "--limit-client-rate", 2, endpoint.client_rate_limit, rate::parse;
-    "--prefer", 3, balancing.prefer, balancing::prefer;
-    "--slow-start", 3, balancing.slow_start_ns, balancing::slow_start;
-    "--canary", 3, balancing.canary, balancing::canary;
-    "--canary-max-failures", 3, balancing.canary_max_failures, balancing::max_failures;
-    "--affinity-timeout", 3, balancing.affinity_timeout_ns, balancing::affinity_timeout;
+    "--affinity", 5, endpoint.affinity, |text| affinity(text).map(i32::from);
+    "--allow-from", 5, endpoint.allow_from, networks;
+    "--deny-from", 5, endpoint.deny_from, denied;
+    "--limit-rate", 5, endpoint.rate_limit, rate::parse;
+    "--limit-client-rate", 5, endpoint.client_rate_limit, rate::parse;
+    "--prefer", 5, balancing.prefer, balancing::prefer;
+    "--slow-start", 5, balancing.slow_start_ns, balancing::slow_start;
+    "--canary", 5, balancing.canary, balancing::canary;
+    "--canary-max-failures", 5, balancing.canary_max_failures, balancing::max_failures;
+    "--affinity-timeout", 5, balancing.affinity_timeout_ns, balancing::affinity_timeout;
     "--backend", 5, balancing.backends, external::list;
     "--outlier-ejection", 5, balancing.no_outlier_ejection, balancing::is_off;
     "--ready", 5, readiness.probe, readiness::probe;
@@ -65,16 +65,15 @@ options! {
     "--ready-interval", 5, readiness.interval_ns, readiness::period;
     "--ready-start-period", 5, readiness.start_period_ns, readiness::period;
     "--ready-timeout", 5, readiness.timeout_ns, readiness::period;
-    "--scale-on", 1, autoscale.targets, autoscale::targets;
-    "--replicas-min", 1, autoscale.min_replicas, autoscale::bound;
-    "--replicas-max", 1, autoscale.max_replicas, autoscale::bound;
-    "--scale-down-delay", 1, autoscale.scale_down_delay_ns, |text| nanos(text).map(Some);
+    "--scale-on", 5, autoscale.targets, autoscale::targets;
+    "--replicas-min", 5, autoscale.min_replicas, autoscale::bound;
+    "--replicas-max", 5, autoscale.max_replicas, autoscale::bound;
+    "--scale-down-delay", 5, autoscale.scale_down_delay_ns, |text| nanos(text).map(Some);
     "--volume-overlap", 6, task.volume_overlap, writers::overlap;
-    // `Feature::changed` gates these, on each change.
-    "--reschedule-after", 0, placement.reschedule_after_ns, |text| nanos_or_never(text).map(Some);
-    "--schedule", 0, schedule.cron, schedule::cron;
-    "--schedule-timezone", 0, schedule.time_zone, schedule::time_zone;
-    "--schedule-overlap", 0, schedule.overlap, |text| schedule::overlap(text).map(i32::from);
+    "--reschedule-after", 5, placement.reschedule_after_ns, |text| nanos_or_never(text).map(Some);
+    "--schedule", 5, schedule.cron, schedule::cron;
+    "--schedule-timezone", 5, schedule.time_zone, schedule::time_zone;
+    "--schedule-overlap", 5, schedule.overlap, |text| schedule::overlap(text).map(i32::from);
 }
 
 pub(crate) struct ServiceOption {

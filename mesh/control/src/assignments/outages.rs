@@ -18,16 +18,10 @@ use crate::orchestrator::is_wanted;
 /// Some tasks are never evicted, and their clients must learn at last that the host is gone.
 const ROUTE_TIMEOUT: Duration = RESCHEDULE_AFTER;
 
-/// The feature level from which nodes know such backends. An older node would send them new
-/// connections if their service had no other task.
-const KNOWN_FROM_LEVEL: u32 = 5;
-
 #[derive(Debug, Default)]
 pub(super) struct Outages {
     /// The nodes that are down, each with the time at which its tasks lose their routes.
     down: BTreeMap<Id, Timestamp>,
-    /// The other nodes that run an older release.
-    older: BTreeSet<Id>,
     /// The nodes whose tasks keep their routes, as of the last [`Self::settle`].
     routed: BTreeSet<Id>,
 }
@@ -36,20 +30,17 @@ impl Outages {
     /// A node was created, changed or removed.
     pub(super) fn follow(&mut self, id: &Id, node: Option<&Node>) {
         self.down.remove(id);
-        self.older.remove(id);
         let Some(node) = node else { return };
         if node.state() == NodeState::Down {
             // One that has left is not silent, and does not return.
             self.down.extend(node.silent_since().map(|since| (*id, since + ROUTE_TIMEOUT)));
-        } else if node.description.is_some() && node.feature_level() < KNOWN_FROM_LEVEL {
-            self.older.insert(*id);
         }
     }
 
     /// Returns the nodes whose tasks gain or lose such routes now.
     pub(super) fn settle(&mut self, now: Timestamp) -> Vec<Id> {
         self.down.retain(|_, until| *until > now);
-        let routed = self.down.keys().copied().filter(|_| self.older.is_empty()).collect();
+        let routed = self.down.keys().copied().collect();
         let before = std::mem::replace(&mut self.routed, routed);
         before.symmetric_difference(&self.routed).copied().collect()
     }

@@ -135,11 +135,8 @@ impl Routes {
                 answers_probes: node.answers_probes(),
                 drained: node.availability() == NodeAvailability::Drain,
                 labels: self.labels_of(node),
-                keeps_clients: node.keeps_clients(),
-                // Neither a node that is gone nor one that is joining keeps the others from it.
-                searches: node.searches()
-                    || node.state() == NodeState::Down
-                    || node.description.is_none(),
+                keeps_clients: true,
+                searches: true,
                 wireguard: wireguard_of(node),
                 ..self.settings.clone()
             };

@@ -49,7 +49,7 @@ pub(crate) struct Dispatcher {
     sessions: Sessions,
     /// Nodes with a new session, whose description is not stored yet.
     unregistered: BTreeSet<Id>,
-    /// Nodes that were refused a session because they cannot encrypt, with the reason.
+    /// Nodes that were refused a session for their release or for encryption, with the reason.
     refused: BTreeMap<Id, String>,
     liveness: NodeLiveness,
     classifier: FailureClassifier,
@@ -136,7 +136,7 @@ impl Role for Dispatcher {
                 continue;
             }
             node_registration::register(draft, &session.request);
-            context.log.extend(features::check_session(draft, &node));
+            context.log.extend(features::skew_warning(draft, &node));
             self.sessions.set_ready(node, draft.node(&node).is_some());
         }
         for touched in news {
@@ -265,7 +265,9 @@ impl Dispatcher {
             validate::node_description(description)?;
         }
         let stored = store.node(id).and_then(|node| node.description.as_ref());
-        if let Err(refusal) = encryption::check_node(store, request.description.as_ref().or(stored))
+        let description = request.description.as_ref().or(stored);
+        if let Err(refusal) = features::check_release(description)
+            .and_then(|()| encryption::check_node(store, description))
         {
             self.refused.insert(Id::of(id), refusal.to_string());
             return Err(refusal);
@@ -285,9 +287,8 @@ impl Dispatcher {
         }
     }
 
-    pub(crate) fn closed(&mut self, store: &Store, session_id: &str, now: Timestamp) {
+    pub(crate) fn closed(&mut self, session_id: &str) {
         if let Some(node) = self.sessions.node(session_id) {
-            self.note_exit(store, node, now);
             self.end(&node);
         }
     }

@@ -59,19 +59,6 @@ impl Dispatcher {
         Some(LogLine::info(format!("the daemon of node {name} is restarting")))
     }
 
-    /// A daemon of an older release announces no restart, and its host cannot be probed. But if its
-    /// connection ends before a heartbeat is overdue, the host's kernel has closed it.
-    pub(super) fn note_exit(&mut self, store: &Store, id: Id, now: Timestamp) {
-        let is_older = store.node(&id).and_then(|node| node.description.as_ref());
-        let is_older = is_older.is_some_and(|it| it.feature_level == 0 && !it.version.is_empty());
-        if let Some(Liveness::Alive { seen, .. }) = self.liveness.get(&id)
-            && is_older
-            && now.since(seen) < fresh(period(store))
-        {
-            self.classifier.set_restarting(id, true);
-        }
-    }
-
     /// Judges the nodes whose deadlines have passed, and gives up the tasks of nodes that have been
     /// down for a day, as far as the batch has room.
     pub(super) fn judge_silent_nodes(

@@ -1,6 +1,5 @@
 //! What encryption asks of nodes and ports, checked before a write or a session.
 
-use shoal_api::features::Feature;
 use shoal_api::{Cluster, ClusterSpec, NodeDescription, NodeState, PortConfig, Protocol};
 
 use super::steps::want_new_keys;
@@ -13,12 +12,8 @@ pub(crate) fn reserved_ports(store: &Store) -> Option<[u32; 2]> {
     (port != 0).then_some([port, port + 1])
 }
 
-/// Checks a node that joins or opens a session. An older release would send in the clear.
+/// Checks a node that joins or opens a session.
 pub(crate) fn check_node(store: &Store, node: Option<&NodeDescription>) -> Result<(), Refusal> {
-    let is_old = node.is_none_or(|it| it.feature_level < Feature::ENCRYPTION.level);
-    if is_old && reserved_ports(store).is_some() {
-        return Err(Refusal::CannotEncrypt { lacks: "runs an older release: upgrade it" });
-    }
     let spec = store.cluster().and_then(|cluster| cluster.spec.as_ref());
     if spec.is_some_and(ClusterSpec::encrypts_all)
         && !node.is_some_and(NodeDescription::has_wireguard)

@@ -18,9 +18,8 @@ use crate::id::Id;
 use crate::ipam::taken_numbers::{TakenNumbers, next_free};
 use crate::store::{Claim, Store, address};
 
-/// The highest backend number that nodes of an older release know. A cluster that uses less
-/// than half of these gives out no higher ones, so during an upgrade every node can reach every
-/// task.
+/// A cluster that uses less than half of the backend numbers up to this one gives out no higher
+/// ones. The nodes rely on that when they order a ring's members by age.
 const BACKENDS_FEW: u32 = 65_535;
 
 /// Addresses that an overlay network keeps free by taking them back from ended tasks. New services

@@ -1,7 +1,6 @@
 //! Allocates subnets from the cluster's address pools, away from what the hosts reach.
 
 use ipnetwork::Ipv4Network;
-use shoal_api::features::Feature;
 use shoal_api::{ADDRESS_POOL, Network, NodeDescription, SUBNET_SIZE};
 
 use crate::refusal::Refusal;
@@ -25,8 +24,7 @@ pub(crate) fn free_subnet(store: &Store) -> Result<Ipv4Network, Refusal> {
 /// The ingress network at twice its size, or as much larger as the pools allow. Its tasks never
 /// address each other, so the subnets need not be adjacent.
 pub(crate) fn grown(store: &Store, ingress: &Network) -> Option<Network> {
-    let cluster =
-        store.cluster().filter(|_| store.managers_support(Feature::INGRESS_GROWTH.level))?;
+    let cluster = store.cluster()?;
     let (pools, (taken, of_hosts)) = (&cluster.address_pools, in_use(store));
     let usual = if cluster.subnet_size == 0 { SUBNET_SIZE } else { cluster.subnet_size };
     let wanted = size(ingress.cidrs()).max(1 << 32_u32.saturating_sub(usual)).min(EXTENSION_MAX);

@@ -181,7 +181,7 @@ impl FailureClassifier {
         if responds {
             return Verdict::Unknown(HOST_RESPONDS);
         }
-        // Of a node of an older release, silence is all that can be known.
+        // Of a node that cannot be probed, silence is all that can be known.
         if can_be_probed && !is_lost {
             return Verdict::Unknown(if self.is_cut_off(now) { MOST_SILENT } else { NO_EVIDENCE });
         }

@@ -12,7 +12,7 @@ use crate::nodes::data_path;
 /// Stores what a new session says about its node. The node is `READY` then.
 pub(crate) fn register(draft: &mut Draft<'_>, request: &SessionRequest) {
     let Some(node) = draft.node(&request.node_id) else { return };
-    let (mut node, level) = (Node::clone(node), node.feature_level());
+    let mut node = Node::clone(node);
     if request.description.is_some() {
         node.description.clone_from(&request.description);
     }
@@ -46,15 +46,6 @@ pub(crate) fn register(draft: &mut Draft<'_>, request: &SessionRequest) {
         ..NodeStatus::default()
     });
     data_path::take(draft, &node);
-    if node.is_manager() && node.feature_level() > level {
-        // Its older release has stored the other managers without their levels: write them again.
-        let managers: Vec<_> = draft.nodes().filter(|it| it.is_manager()).cloned().collect();
-        for manager in managers {
-            let mut manager = Node::clone(&manager);
-            manager.meta.get_or_insert_default().updated_at_ns = draft.now().nanos();
-            draft.put(manager);
-        }
-    }
     draft.put(node);
 }
 

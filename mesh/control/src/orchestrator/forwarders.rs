@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::external::target_ports;
-use shoal_api::features::Feature;
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
@@ -166,9 +165,7 @@ fn nodes_of(store: &Store, service: &Service, holders: &BTreeSet<&str>) -> BTree
     let max = service.spec.as_ref().map_or(NODES_MAX, nodes_max);
     for node in store.nodes() {
         let fit = Fit::of_forwarder(constraints, node);
-        let takes = fit == Fit::Takes
-            && node.state() == NodeState::Ready
-            && !Feature::BACKEND.is_blocked_by(node);
+        let takes = fit == Fit::Takes && node.state() == NodeState::Ready;
         if fit != Fit::Refuses && holders.contains(&*node.id) && count < max {
             chosen.insert(Id::of(&node.id), takes);
             // Paused nodes would never get a backend that is added.

@@ -229,7 +229,7 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     pub(super) fn complete(&mut self) {
         let status = self.status();
         let (state, message) = match status.state() {
-            _ if status.has_canary_failed() => {
+            _ if status.reason() == shoal_api::ErrorReason::CanaryFailed => {
                 (UpdateState::RollbackCompleted, status.message.as_str())
             }
             UpdateState::RollbackStarted => (UpdateState::RollbackCompleted, "rollback completed"),

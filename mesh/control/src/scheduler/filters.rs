@@ -19,7 +19,7 @@ use crate::ipam::ports::DYNAMIC_PORTS;
 use crate::store::Store;
 
 /// All filters, in the order in which they are applied, which is that of their numbers.
-pub(super) const FILTERS: [Filter; 12] = [
+pub(super) const FILTERS: [Filter; 11] = [
     Filter::Ready,
     Filter::DiskFull,
     Filter::DiskReadOnly,
@@ -31,7 +31,6 @@ pub(super) const FILTERS: [Filter; 12] = [
     Filter::HostPort,
     Filter::MaxReplicas,
     Filter::Wireguard,
-    Filter::FeatureLevel,
 ];
 
 /// Log drivers of the native runtime. A Docker Engine may have any.
@@ -57,7 +56,6 @@ pub(super) struct Needs {
     /// The image is a directory of the host, or there is none: it needs no Docker Engine.
     from_directory: bool,
     needs_wireguard: bool,
-    feature_level: u32,
     pub(super) has_local_volume: bool,
     /// Labels whose values the tasks are spread over, the most important first.
     pub(super) spread: Vec<String>,
@@ -128,9 +126,6 @@ impl Needs {
                     .and_then(|spec| spec.container.as_ref())
                     .is_some_and(|container| container.image.starts_with("rootfs:/")),
             needs_wireguard: task.needs_wireguard(),
-            feature_level: spec
-                .map_or(0, |spec| spec.node_level())
-                .max(service.map_or(0, |it| task.filter_level(it))),
             has_local_volume: spec.is_some_and(|spec| spec.has_local_volume()),
             spread: spread.filter(is_label).cloned().collect(),
         }
@@ -177,10 +172,7 @@ impl Needs {
         if limit != 0 && u64::from(of_service.saturating_sub(uncounted)) >= limit {
             return Some(Filter::MaxReplicas);
         }
-        if self.needs_wireguard && !node.has_wireguard() {
-            return Some(Filter::Wireguard);
-        }
-        (node.feature_level() < self.feature_level).then_some(Filter::FeatureLevel)
+        (self.needs_wireguard && !node.has_wireguard()).then_some(Filter::Wireguard)
     }
 
     pub(super) fn unconstrained(&self) -> Self {

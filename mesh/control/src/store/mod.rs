@@ -12,6 +12,7 @@
 
 mod apply;
 mod claims;
+mod migration;
 pub(crate) mod rewind;
 mod stored;
 mod table;

@@ -102,6 +102,6 @@ mod tests {
         let tasks = tasks.map(|(id, ..)| store.task(id).unwrap());
         let times = tasks.map(|it| (it.meta.unwrap().created_at_ns, it.start_after_ns));
         assert_eq!(times, [(100, 0), (198, 0), (199, 230)]);
-        assert_eq!((store.index(), store.required_level()), (4, 5));
+        assert_eq!(store.index(), 4);
     }
 }

@@ -72,7 +72,9 @@ macro_rules! stored {
 
             /// `None` for an object of a newer release.
             pub(super) fn of(object: Object) -> Option<Self> {
-                Some(match object.object? {
+                let mut object = object.object?;
+                super::migration::add_reasons(&mut object);
+                Some(match object {
                     $(object::Object::$kind(object) => Self::$kind(Arc::new(object)),)*
                 })
             }

@@ -3,11 +3,11 @@
 use shoal_api::assignment_change::Item;
 use shoal_api::write::Write;
 use shoal_api::{
-    AddressSpec, CreateAddressRequest, NodeDescription, NodeRole, RemoveAddressRequest,
-    ServiceSpec, UpdateDenyListRequest, address, features,
+    AddressSpec, CreateAddressRequest, RemoveAddressRequest, ServiceSpec, UpdateDenyListRequest,
+    address,
 };
 
-use super::{Bed, node_request, spec};
+use super::{Bed, spec};
 use crate::{Store, WriteAnswer};
 
 fn texts(words: &str) -> Vec<String> {
@@ -153,22 +153,6 @@ fn a_ban_sends_only_its_shard_and_a_wrong_entry_changes_nothing() {
 }
 
 #[test]
-fn no_node_of_an_older_release_is_in_a_cluster_that_keeps_clients_out() {
-    let mut bed = Bed::new(1);
-    for write in [deny("203.0.113.7", ""), create("front", "192.0.2.80", "")] {
-        assert!(refusal(&mut bed, write).contains("needs a newer release on node n1"));
-    }
-    assert!(bed.create(on("127.0.0.1", "db")).unwrap_err().to_string().contains("newer release"));
-    bed.upgrade("n1");
-    bed.write(deny("203.0.113.7", "")).unwrap();
-    let mut join = node_request("n2", NodeRole::Worker);
-    assert!(refusal(&mut bed, Write::Join(join.clone())).contains("upgrade that node first"));
-    let feature_level = features::LEVEL;
-    join.description = Some(NodeDescription { feature_level, ..NodeDescription::default() });
-    bed.write(Write::Join(join)).unwrap();
-}
-
-#[test]
 fn ports_on_one_address_are_limited_to_what_the_nodes_can_hold() {
     let mut bed = Bed::upgraded(1);
     let mut create = |ip, name, count| {
@@ -180,16 +164,4 @@ fn ports_on_one_address_are_limited_to_what_the_nodes_can_hold() {
     create("192.0.2.1", "a", 50_000).unwrap();
     assert!(create("192.0.2.2", "b", 15_537).unwrap_err().contains("at most 65536 ports"));
     create("192.0.2.2", "b", 15_536).unwrap();
-}
-
-#[test]
-fn a_filter_on_the_host_network_names_the_nodes_that_ignore_it() {
-    let mut edge = spec("edge", 1, &[(80, 80)]);
-    let host = shoal_api::NetworkAttachmentConfig { target: "host".into(), ..<_>::default() };
-    edge.task.get_or_insert_default().networks.push(host);
-    edge.endpoint.as_mut().unwrap().allow_from = texts("192.0.2.0/24");
-    let edge = shoal_api::Service { spec: Some(edge), ..<_>::default() };
-    let warnings = |bed: Bed| crate::service_warnings(&bed.store, None, &edge).concat();
-    assert!(warnings(Bed::new(1)).contains("open to all clients on nodes of an older release"));
-    assert_eq!(warnings(Bed::upgraded(1)), "");
 }

@@ -82,15 +82,3 @@ fn a_task_that_is_never_evicted_loses_its_routes_after_five_minutes() {
     bed.upgrade("n3");
     assert_eq!(routes_to_n3(&bed), [ACTIVE]);
 }
-
-#[test]
-fn no_routes_are_kept_while_a_node_runs_an_older_release() {
-    let mut bed = running(global());
-    bed.open_at_level("n2", 4);
-    bed.live_through(7_000, &[], &["n3"]);
-    assert_eq!(routes_to_n3(&bed), []);
-    bed.upgrade("n2");
-    assert_eq!(routes_to_n3(&bed), [KEPT]);
-    bed.open_at_level("n2", 4);
-    assert_eq!(routes_to_n3(&bed), []);
-}

@@ -6,8 +6,8 @@ use std::time::Duration;
 use shoal_api::duration::NEVER_NS;
 use shoal_api::id::IdSource;
 use shoal_api::{
-    Mount, MountType, NodeAvailability, NodeDescription, NodeState, Reachability, ServiceMode,
-    ServiceSpec, SessionRequest, TaskState, assignment_change::Item,
+    Mount, MountType, NodeAvailability, NodeState, Reachability, ServiceMode, ServiceSpec,
+    TaskState, assignment_change::Item,
 };
 
 use super::{Bed, beat, session, spec};
@@ -315,23 +315,6 @@ fn an_announced_restart_keeps_the_node_ready_unless_its_host_goes() {
     assert_eq!([bed.state("n4"), bed.state("n5")], [NodeState::Ready, NodeState::Down]);
     bed.live_through(1_000, &["n4"], &["n5"]);
     assert_eq!(bed.state("n4"), NodeState::Unknown);
-}
-
-#[test]
-fn a_daemon_of_an_older_release_that_closes_its_session_has_time_for_its_upgrade() {
-    let mut bed = Bed::upgraded(5);
-    for node in ["n4", "n5"] {
-        let description = Some(NodeDescription { version: "0.1.0".into(), ..Default::default() });
-        let request = SessionRequest { node_id: node.into(), description, ..Default::default() };
-        bed.step(vec![Input::SessionOpened {
-            session_id: session(node),
-            caller: node.into(),
-            request,
-        }]);
-    }
-    bed.step(vec![Input::SessionClosed { session_id: session("n4") }]);
-    bed.live_through(14_500, &["n4", "n5"], &[]);
-    assert_eq!([bed.state("n4"), bed.state("n5")], [NodeState::Ready, NodeState::Down]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use shoal_api::time::Timestamp;
 use shoal_api::{Service, ServiceSpec, Task, TaskState, VolumeLocation, VolumeState};
 
 use super::bindings::{bind, is_in_charge, mark, use_permissions};
-use super::location::{edit, is_enabled, is_learning, is_live, own_copy, volumes_of};
+use super::location::{edit, is_learning, is_live, own_copy, volumes_of};
 use super::migration::Migration;
 use super::stamps;
 use crate::draft::{Draft, Touched};
@@ -42,9 +42,6 @@ impl Role for Binder {
         news: &BTreeSet<Touched>,
         context: &mut StepContext<'_>,
     ) {
-        if !is_enabled(draft) {
-            return self.reset(draft);
-        }
         let phase = [stamps::are_enabled(draft), is_learning(draft)];
         if self.queued_at.replace(phase) != Some(phase) {
             self.migration = Migration::of(draft);

@@ -13,8 +13,7 @@ use shoal_api::{
 
 use super::home::{bound_volumes, copies_for, has_data, reschedule_after};
 use super::location::{
-    bound_services, edit, is_enabled, is_learning, knows_locations, meets_constraints, upsert,
-    users, volumes_of,
+    bound_services, edit, is_learning, meets_constraints, upsert, users, volumes_of,
 };
 use super::stamps;
 use crate::draft::Draft;
@@ -114,12 +113,10 @@ pub(super) fn use_permissions(draft: &mut Draft<'_>, task: &Task) {
 
 /// Records that a task starts on a copy that did not have the volume's current data.
 fn note_start(draft: &mut Draft<'_>, copy: &VolumeLocation, task: &Task, state: VolumeState) {
-    // An older node does not say which volumes it has had all along.
-    let is_known = draft.node(&task.node_id).is_some_and(|node| knows_locations(node));
     let empty = !copy.has_outdated_files();
     let start = VolumeStart { task_id: task.id.clone(), task_name: task.name(), empty };
     edit(draft, copy, |copy| {
-        copy.start = (is_known && !copy.remote).then_some(start);
+        copy.start = (!copy.remote).then_some(start);
         copy.stamp.take_if(|stamp| stamp.outdated && empty);
         copy.set_state(state);
     });
@@ -133,7 +130,7 @@ pub(super) fn is_in_charge(task: &Task) -> bool {
 fn with_volumes(draft: &Draft<'_>, id: &str) -> Option<(Arc<Service>, Arc<Task>)> {
     let task =
         draft.task(id).filter(|it| it.spec.as_ref().is_some_and(|it| it.has_local_volume()))?;
-    let service = draft.service(&task.service_id).filter(|_| is_enabled(draft))?;
+    let service = draft.service(&task.service_id)?;
     Some((service.clone(), task.clone()))
 }
 

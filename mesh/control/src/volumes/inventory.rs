@@ -12,9 +12,7 @@ use shoal_api::time::Timestamp;
 use shoal_api::{Cluster, Kind, VolumeLocation, VolumeReport, VolumeStamp, VolumeState};
 
 use super::home::has_data;
-use super::location::{
-    bound_services, displace, edit, is_enabled, knows_locations, upsert, users, was_recovered,
-};
+use super::location::{bound_services, displace, edit, upsert, users, was_recovered};
 use super::stamps;
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
@@ -91,12 +89,10 @@ impl Role for Inventory {
         });
         self.due.extend(nodes.filter(|id| draft.node(id).is_none()));
         self.next = None;
-        if is_enabled(draft) {
-            for node in std::mem::take(&mut self.due) {
-                if let Err(at) = self.store(draft, node) {
-                    self.due.insert(node);
-                    self.next = self.next.into_iter().chain([at]).min();
-                }
+        for node in std::mem::take(&mut self.due) {
+            if let Err(at) = self.store(draft, node) {
+                self.due.insert(node);
+                self.next = self.next.into_iter().chain([at]).min();
             }
         }
         self.learn(draft);
@@ -116,7 +112,7 @@ impl Inventory {
         };
         let until = *self.learning_until.get_or_insert_with(|| draft.now() + REPORT_TIMEOUT);
         let is_unknown = |id: Id| !self.reports.contains_key(&id) || self.due.contains(&id);
-        let waits = draft.nodes().any(|node| knows_locations(node) && is_unknown(Id::of(&node.id)));
+        let waits = draft.nodes().any(|node| is_unknown(Id::of(&node.id)));
         if !waits || until <= draft.now() {
             draft.put(Cluster { learns_volumes: false, ..Cluster::clone(cluster) });
         }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
-use shoal_api::features::Feature;
 use shoal_api::local_volume::MountedVolume;
 use shoal_api::stamp::Fault;
 use shoal_api::{
@@ -16,16 +15,6 @@ use crate::draft::Draft;
 use crate::id::Hasher;
 use crate::orchestrator::{is_wanted, new_task};
 use crate::store::Store;
-
-/// Whether a node's release reports its volumes and, on a manager, can store their locations.
-pub(super) fn knows_locations(node: &Node) -> bool {
-    node.feature_level() >= Feature::VOLUME_LOCATIONS.level
-}
-
-/// Whether locations may be written: an older manager could not apply them.
-pub(super) fn is_enabled(store: &Store) -> bool {
-    store.managers_support(Feature::VOLUME_LOCATIONS.level)
-}
 
 /// Whether the nodes may know of newer copies than the store.
 pub(super) fn is_learning(store: &Store) -> bool {

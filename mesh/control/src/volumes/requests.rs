@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use shoal_api::dirty::is_current;
-use shoal_api::features::Feature;
 use shoal_api::id::IdSource;
 use shoal_api::local_volume::{MOVE_LEASE, is_valid_name};
 use shoal_api::update_volume_location_request::Action;
@@ -18,8 +17,8 @@ use shoal_api::{
 
 use super::inventory::lose;
 use super::location::{
-    bound_services, describe, displace, edit, fault, hostname, is_available, is_enabled,
-    knows_locations, upsert, users, volumes_of_slot,
+    bound_services, describe, displace, edit, fault, hostname, is_available, upsert, users,
+    volumes_of_slot,
 };
 use super::stamps::{self, retire};
 use crate::answer::WriteAnswer;
@@ -38,9 +37,6 @@ pub(crate) fn update(
     request: UpdateVolumeLocationRequest,
 ) -> Result<WriteAnswer, Refusal> {
     let UpdateVolumeLocationRequest { name, node_id, action } = request;
-    if !is_enabled(draft) {
-        draft.managers().try_for_each(|node| check_release(node))?;
-    }
     // A bound copy outlives its node.
     let node = find_node(draft, &node_id);
     let copy = find_copy(draft, &name, &node_id);
@@ -107,11 +103,6 @@ fn find_copy(store: &Store, name: &str, node_id: &str) -> Result<Arc<VolumeLocat
     copy.ok_or_else(|| Refusal::NotFound { what: "volume", id: name.to_owned() })
 }
 
-fn check_release(node: &Node) -> Result<(), Refusal> {
-    let (feature, name) = (Feature::VOLUME_LOCATIONS.name, node.hostname().to_owned());
-    knows_locations(node).then_some(()).ok_or(Refusal::OldNode { feature, node: name })
-}
-
 /// A copy and all others that a task mounts together with it: no task could run if they parted.
 ///
 /// * `with_jobs` - the data is kept. Otherwise a job that backs up two databases must not make one
@@ -166,8 +157,6 @@ fn begin(
         if source.state() != NodeState::Ready {
             return Err(VolumeRefusal::SourceDown { volume, node }.into());
         }
-        check_release(source)?;
-        check_release(&target)?;
         // An older node would neither check the copy, nor show a task all of its files.
         if stamps::are_known_to(draft, &source.id) && !stamps::are_known_to(draft, &target.id) {
             let (feature, node) = ("this move", target.hostname().to_owned());

@@ -8,8 +8,7 @@ use shoal_api::{Service, ServiceSpec, VolumeLocation, VolumeState};
 
 use super::home::copies_for;
 use super::location::{
-    bound_services, describe, fault, hostname, hostnames, is_available, is_enabled, own_copy,
-    volumes_of_slot,
+    bound_services, describe, fault, hostname, hostnames, is_available, own_copy, volumes_of_slot,
 };
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
@@ -28,7 +27,7 @@ pub(crate) fn service_warnings(
     before: Option<&ServiceSpec>,
     now: &Service,
 ) -> Vec<String> {
-    if now.mode().is_global() || !is_enabled(store) {
+    if now.mode().is_global() {
         return Vec::new();
     }
     let old = Service { spec: before.cloned(), ..now.clone() };

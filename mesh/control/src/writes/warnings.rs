@@ -6,7 +6,7 @@
 use shoal_api::access::{self, banned_nodes_warning, hostnames};
 use shoal_api::{
     Network, Node, NodeState, Predefined, Service, ServiceSpec, UpdateOrder, UpdateState,
-    UpdateStatus, constraint, dirty,
+    UpdateStatus, dirty,
 };
 
 use crate::store::Store;
@@ -88,17 +88,6 @@ fn filters_on_nodes(
 ) -> Vec<String> {
     let (old, new) = (before.map(ServiceSpec::access).unwrap_or_default(), spec.access());
     let mut texts = Vec::new();
-    if new.has_host_network_ports() && (new.is_filtered() || store.deny_lists().next().is_some()) {
-        let constraints = constraint::parse(spec.constraints()).unwrap_or_default();
-        let ignores =
-            |it: &Node| !it.filters_host_network() && constraint::matches(&constraints, it);
-        texts.extend(names(store, ignores).map(|nodes| {
-            format!(
-                "its ports on the host network are open to all clients on nodes of an older \
-                 release: upgrade {nodes}"
-            )
-        }));
-    }
     // A silent node serves what it knew last, which does not include a new service.
     if before.is_some() && !old.widenings(&new).is_empty() {
         texts.extend(names(store, |node| node.state() != NodeState::Ready).map(|nodes| {
@@ -108,9 +97,6 @@ fn filters_on_nodes(
     let added = new.denied() - old.denied();
     if !added.is_empty() {
         texts.extend(banned_nodes_warning(&added, store.nodes().map(|node| &**node)));
-        texts.extend(names(store, |node| !node.has_deny_lists()).map(|nodes| {
-            format!("nodes of an older release ignore its deny list: upgrade {nodes}")
-        }));
     }
     texts.into_iter().map(|text| format!("service {}: {text}", spec.name)).collect()
 }

@@ -27,8 +27,6 @@ pub struct Floating {
     pub ips: BTreeMap<IpAddr, FloatingIp>,
     /// Numbers of the nodes that this one does not suspect. Empty without floating IPs.
     pub live: BTreeSet<u16>,
-    /// Whether the releases of all nodes respond to heartbeats.
-    pub has_heartbeats: bool,
     /// The frontends of this node's tasks on the host network that are to keep running.
     pub host_network_ports: BTreeSet<u32>,
 }

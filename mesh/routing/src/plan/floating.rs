@@ -19,7 +19,6 @@ impl State {
             self.local_view.nodes.get(number).is_none_or(|reach| *reach < Reach::Silent)
         };
         plan.floating.live = plan.nodes.keys().copied().filter(is_live).collect();
-        plan.floating.has_heartbeats = self.searches();
         for address in &self.addresses {
             let Some(spec) = &address.spec else { continue };
             let ranked = self.ranked(address, &plan.floating.live);
@@ -34,11 +33,6 @@ impl State {
             let (announce, interface) = (spec.announce(), spec.interface.clone());
             let ip = FloatingIp { announce, interface, candidacy, first };
             plan.floating.ips.extend(spec.parsed_ips().map(|address| (address, ip.clone())));
-        }
-        if !plan.floating.has_heartbeats {
-            // Only ARP tells of an older holder's failure, and that release ignores the budget.
-            let all = plan.floating.ips.values_mut().flat_map(|ip| &mut ip.candidacy);
-            return all.for_each(|candidacy| candidacy.pace = Pace::ALONE);
         }
         for is_of_family in [IpAddr::is_ipv4, IpAddr::is_ipv6] {
             let all: Vec<_> =

@@ -19,8 +19,7 @@ impl State {
     /// may announce the IP. If several do, it stays with the holder's own task.
     pub(super) fn floating_ports(&self) -> FloatingPorts {
         let mut all = FloatingPorts::new();
-        // An older release would drop what is forwarded to it.
-        if self.addresses.is_empty() || !self.searches() {
+        if self.addresses.is_empty() {
             return all;
         }
         let mut services = BTreeMap::<u32, (Vec<PortConfig>, BTreeSet<u32>)>::new();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use shoal_datapath::abi::{Links, NODE_LOCAL};
+use shoal_datapath::abi::Links;
 
 use super::{Plan, State};
 use crate::ring;
@@ -14,21 +14,13 @@ const TASKS_PER_QUERY: usize = 64;
 type ByNode = BTreeMap<u16, Vec<u32>>;
 
 impl State {
-    /// Whether the releases of all nodes can search.
-    pub(super) fn searches(&self) -> bool {
-        self.nodes.values().all(|node| node.searches)
-    }
-
-    /// Links the backends, unless a node's release cannot search. Marks the suspected ones in any
-    /// case, because sessions stay pinned to them.
+    /// Links the backends that may have flows. Marks all suspected ones, because sessions stay
+    /// pinned to them.
     pub(super) fn plan_links(&self, plan: &mut Plan) {
         let suspects: BTreeSet<u16> =
             self.silent.iter().copied().filter(|node| *node != plan.node).collect();
         for backend in plan.backends.values_mut().filter(|it| it.service != 0) {
             backend.links.suspected = suspects.contains(&backend.node).into();
-        }
-        if !self.searches() {
-            return;
         }
         let mut services: BTreeMap<u16, ByNode> = BTreeMap::new();
         for (number, backend) in plan.backends.iter().filter(|(_, it)| it.service != 0) {
@@ -67,7 +59,6 @@ fn links(nodes: &ByNode, own: u16, suspects: &BTreeSet<u16>) -> Vec<(u32, Links)
                 next_local: next_local.copied().unwrap_or(0),
                 cost,
                 suspected: suspects.contains(node).into(),
-                marks: NODE_LOCAL,
             };
             all.push((*number, links));
         }

@@ -180,11 +180,9 @@ fn peer_key(backend: &RouteBackend) -> Option<PeerKey> {
     Some(PeerKey { address: parse_address(&backend.address)?, vni, pad: 0 })
 }
 
-/// Whether both are the same task. Managers of an older release leave out the IPv6 address, so
-/// during an upgrade the address may come and go without any other change.
+/// Whether both are the same task.
 pub(crate) fn is_same(one: &Backend, other: &Backend) -> bool {
-    let own = |backend: &Backend| Backend { address: Address::default(), ..assigned(backend) };
-    own(one) == own(other) && one.address[12..] == other.address[12..]
+    assigned(one) == assigned(other)
 }
 
 /// A backend without what the node decides by itself.
@@ -231,7 +229,7 @@ impl State {
                 != (&self.nodes, &self.services, &self.backends, &self.virtual_ips)
                 || (addresses, deny_lists, encryption)
                     != (&self.addresses, &self.deny_lists, &self.encryption);
-            // A leader of an older release, or an older backup, must not turn it off.
+            // An older backup must not turn it off.
             let was_on = encryption.is_some_and(|it| it.phase() >= EncryptionPhase::Send);
             self.keeps_encryption = was_on && self.encryption.is_none();
             if self.keeps_encryption {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::balancing::{BUDGET_UNIT, DEFAULT_WEIGHT, weight_of};
-use shoal_api::{Affinity, BackendState, Balancing, RouteBackend, RouteNode};
+use shoal_api::{Affinity, BackendState, Balancing, RouteNode};
 use shoal_datapath::abi::{BACKENDS_MAX, Backend, Slot, ring_key};
 
 use super::{Plan, State, is_same};
@@ -103,7 +103,6 @@ impl State {
 
     /// Lets the backends that get new flows keep their clients, if their service asks for that.
     pub(super) fn plan_affinity(&self, plan: &mut Plan, members: &BTreeMap<u32, Vec<Member>>) {
-        let searches = self.searches();
         for (number, service) in &self.services {
             let affinity = match service.affinity() {
                 Affinity::None => continue,
@@ -115,7 +114,7 @@ impl State {
                 }
             };
             let members = members.get(number).into_iter().flatten();
-            if searches && service.affinity() == Affinity::ClientIp {
+            if service.affinity() == Affinity::ClientIp {
                 for member in members.clone() {
                     let backend = plan.backends.entry(member.number);
                     backend.and_modify(|it| it.affinity = Backend::PASSES_CLIENTS);
@@ -125,14 +124,11 @@ impl State {
             // a suspicion makes searches incomplete, and then they keep no new clients anyway.
             let has_stable = members.clone().any(|member| {
                 let stable = self.backends.get(&member.number).filter(|backend| !backend.canary);
-                let state = stable.map(|it| if searches { it.state() } else { member.state });
-                state == Some(BackendState::Active)
+                stable.is_some_and(|it| it.state() == BackendState::Active)
             });
             let active = members.filter(|member| member.state == BackendState::Active);
             let active = active.filter_map(|member| self.backends.get(&member.number));
-            let can =
-                |it: &&RouteBackend| self.nodes.get(&it.node).is_some_and(|it| it.keeps_clients);
-            for backend in active.filter(|_| has_stable).filter(can) {
+            for backend in active.filter(|_| has_stable) {
                 plan.backends.entry(backend.number).and_modify(|it| it.affinity = affinity);
             }
         }

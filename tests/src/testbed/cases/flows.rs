@@ -10,7 +10,7 @@ use shoal_datapath::abi::{
 };
 use shoal_datapath::hash::{ALTERNATE_PORTS, alternate_port};
 use shoal_datapath::wire::protocol::{ACK, FIN, Protocol, RST, SYN};
-use shoal_datapath::{PreviousOwners, Reason, Verdict, expecting};
+use shoal_datapath::{InnerSource, Reason, Verdict, expecting};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::from_client;
@@ -189,7 +189,7 @@ fn marks() -> Vec<Case> {
         (key, Flow { node: 3, ..flow })
     };
     let marked = |name, flows: &[Entry], ingress_marks, flags, port| {
-        let source = PreviousOwners { ingress_marks, ..PreviousOwners::default() }.to_mac();
+        let source = InnerSource { ingress_marks, ..InnerSource::default() }.to_mac();
         with(name, flows, &request(flags).between(TASK_MAC, source))
             .is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
             .becomes(&at_task(flags, port))

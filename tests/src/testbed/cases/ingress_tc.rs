@@ -5,7 +5,7 @@ use shoal_datapath::abi::{
     LEFT_TO_HOST, NO_PREVIOUS_OWNERS, RING_SIZE, Slot, VNI_INGRESS,
 };
 use shoal_datapath::wire::protocol::Protocol;
-use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
+use shoal_datapath::{InnerSource, Reason, Verdict, hash};
 
 use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
 use super::unreachable::reset;
@@ -49,7 +49,7 @@ fn private_uplink(world: &mut World) {
 pub fn cases() -> Vec<Case> {
     let http = b"GET / HTTP/1.1";
     let local_flow = flow(Protocol::Tcp, 90, HERE, 9090, 1);
-    let marked = PreviousOwners { ingress_marks: INGRESS_MARKS, ..PreviousOwners::default() };
+    let marked = InnerSource { ingress_marks: INGRESS_MARKS, ..InnerSource::default() };
     vec![
         delivered("a flow gets the marks of its uplink", &request(9090))
             .when(private_uplink)

@@ -3,8 +3,8 @@
 use shoal_datapath::abi::{
     BIG_RING_SIZE, Frontend, NO_PREVIOUS_OWNERS, RING_SIZE, Slot, VNI_INGRESS,
 };
+use shoal_datapath::wire::inner_source::InnerSource;
 use shoal_datapath::wire::ip::mapped;
-use shoal_datapath::wire::previous_owners::PreviousOwners;
 use shoal_datapath::wire::protocol::{Protocol, SYN};
 use shoal_datapath::{Reason, Verdict, hash};
 
@@ -121,7 +121,7 @@ pub fn cases() -> Vec<Case> {
         forwarded("a segment in a moved slot is not marked", &tcp).when(has_moved),
         {
             let syn = from_client().tcp_with(SYN, 40_000, 8080);
-            let marked = PreviousOwners { open_only: true, ..PreviousOwners::default() }.to_mac();
+            let marked = InnerSource { may_be_elsewhere: true, ..InnerSource::default() }.to_mac();
             forwarded("a SYN in a moved slot leaves with a mark", &syn)
                 .when(has_moved)
                 .becomes(&encapsulated(&syn, marked, REMOTE_SERVICE, 0))

@@ -1,6 +1,5 @@
 //! The cases, by hook.
 
-mod affinity;
 mod allowed;
 mod bound;
 mod bypass;
@@ -28,7 +27,6 @@ mod names;
 mod other_macs;
 mod overlay;
 mod path_test;
-mod previous_owners;
 mod probes;
 mod rejections;
 mod reply_xdp;
@@ -55,8 +53,6 @@ pub fn all() -> Vec<Case> {
         mesh_tc::cases(),
         task_tc::cases(),
         flows::cases(),
-        previous_owners::cases(),
-        affinity::cases(),
         search::cases(),
         locality::cases(),
         overlay::cases(),

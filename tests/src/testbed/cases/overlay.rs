@@ -3,12 +3,12 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    CLOSED, DAISY_CHAINED, FINISHED, Flow, FlowKey, HANDSHAKE, Mac, Mark, NO_PREVIOUS_OWNERS, OPEN,
-    PROVISIONAL, Peer, UNCONFIRMED, VNI_INGRESS,
+    CLOSED, FINISHED, Flow, FlowKey, HANDSHAKE, Mac, Mark, NO_PREVIOUS_OWNERS, OPEN, PROVISIONAL,
+    Peer, RELAYED, UNCONFIRMED, VNI_INGRESS,
 };
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::{ACK, Protocol, RST, SYN};
-use shoal_datapath::{PreviousOwners, Reason, Verdict, hash};
+use shoal_datapath::{InnerSource, Reason, Verdict, hash};
 
 use super::super::packet::{Packet, checksum, frame};
 use super::super::{Case, Hook, world::*};
@@ -222,20 +222,6 @@ fn by_itself() -> Vec<Case> {
             world.fill(LOCAL_RING, REMOTE_PEER_BACKEND, [0; 2]);
         })
         .becomes(&back().tcp_with(ACK, 40_000, 80)),
-        leaves("a connection to another goes on there though the slot is its own now", &{
-            own.clone().tcp_with(ACK, 40_000, 80)
-        })
-        .when(|world| world.fill(LOCAL_RING, LOCAL_PEER_BACKEND, [REMOTE_PEER_BACKEND, 0]))
-        .is(Verdict::redirect(VXLAN), Reason::TaskForwarded)
-        .leaves_through(OVERLAY, THERE)
-        .serves(LOCAL_RING)
-        .becomes(&{
-            let home = PreviousOwners {
-                is_daisy_chained: true,
-                ..PreviousOwners::of([LOCAL_PEER_BACKEND, 0])
-            };
-            own.clone().tcp_with(ACK, 40_000, 80).between(REMOTE_PEER_MAC, home.to_mac())
-        }),
         leaves("a service's task reaches another one of the service", &own.clone().tcp(40_000, 80))
             .when(|world| world.fill(LOCAL_RING, REMOTE_PEER_BACKEND, [0; 2]))
             .is(Verdict::redirect(VXLAN), Reason::TaskForwarded)
@@ -254,8 +240,8 @@ fn out_of_the_tunnel() -> Vec<Case> {
         arrives(name, packet).is(Verdict::peer(INTERFACE), Reason::MeshDelivered)
     };
     let dropped = |name, packet: &Packet, reason| arrives(name, packet).is(Verdict::DROP, reason);
-    let naming = PreviousOwners { is_daisy_chained: true, ..PreviousOwners::of([0; 2]) }.to_mac();
-    assert_eq!(naming[1], DAISY_CHAINED);
+    let naming = InnerSource { is_relayed: true, ..InnerSource::naming([0; 2]) }.to_mac();
+    assert_eq!(naming[1], RELAYED);
     vec![
         delivered("a task's packet reaches the other as it was sent", &request)
             .becomes(&request.clone().between(LOCAL_PEER_MAC, GATEWAY_MAC)),
@@ -270,20 +256,7 @@ fn out_of_the_tunnel() -> Vec<Case> {
             .becomes(
                 &frame(LOCAL_PEER_MAC, GATEWAY_MAC).ipv4(REMOTE_PEER, LOCAL_PEER).tcp(40_000, 80),
             ),
-        arrives("a segment that its task does not know goes to a previous owner", &{
-            let previous_owners = PreviousOwners::of([REMOTE_PEER_BACKEND, 0]).to_mac();
-            to_service.clone().tcp_with(ACK, 40_000, 80).between(LOCAL_PEER_MAC, previous_owners)
-        })
-        .is(Verdict::redirect(VXLAN), Reason::MeshSecond)
-        .leaves_through(OVERLAY, THERE)
-        .becomes(&{
-            let home = PreviousOwners {
-                is_daisy_chained: true,
-                ..PreviousOwners::of([LOCAL_PEER_BACKEND, 0])
-            };
-            to_service.clone().tcp_with(ACK, 40_000, 80).between(REMOTE_PEER_MAC, home.to_mac())
-        }),
-        delivered("the last previous owner takes a segment that nobody knows", &{
+        delivered("at the end of a search, a task takes a segment that nobody knows", &{
             to_service.clone().tcp_with(ACK, 40_000, 80).between(LOCAL_PEER_MAC, naming)
         })
         .counts(Reason::FlowNew)

@@ -20,21 +20,23 @@ use shoal_datapath::conntrack::{
     table::Lookup,
 };
 use shoal_datapath::lb::LbTables;
+use shoal_datapath::lb::Steered;
 use shoal_datapath::lb::affinity::visit;
 use shoal_datapath::lb::deny_bitmap::DenyRow;
-use shoal_datapath::lb::pins::{self, Note, PinTables, Steered};
 use shoal_datapath::lb::rate_limit::{Admission, meter};
 use shoal_datapath::lb::screening::ScreeningTables;
-use shoal_datapath::lb::search_budget::BudgetTables;
-use shoal_datapath::lb::unanswered::UnansweredTables;
 use shoal_datapath::node::{Clock, NodeTables, TaskTables};
 use shoal_datapath::runs::RunTables;
-use shoal_datapath::stages::query::query_task;
+use shoal_datapath::search::SearchTables;
+use shoal_datapath::search::backend::query_task;
+use shoal_datapath::search::budget::BudgetTables;
+use shoal_datapath::search::pins::{self, Note, PinTables};
+use shoal_datapath::search::unanswered::UnansweredTables;
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{
-    ClientPort, MacWords, Reason, SearchTables, SnatEvent, allocate_port, better_port,
-    find_client_port, find_port, handover::StageTables, hash, nat::NatTables,
-    respond::RespondTables, tunnel::TunnelTables, word::Word,
+    ClientPort, MacWords, Reason, SnatEvent, allocate_port, better_port, find_client_port,
+    find_port, handover::StageTables, hash, nat::NatTables, respond::RespondTables,
+    tunnel::TunnelTables, word::Word,
 };
 
 use crate::testbed::world::{OTHER_MACS, World};
@@ -42,7 +44,7 @@ use crate::testbed::{bypass, clients, connections, external, rates, search};
 
 /// What an array holds where nothing was written.
 const NO_FRONTEND: Frontend = Frontend { service: 0, target_port: 0, backend: 0, flags: 0 };
-const NO_LINKS: Links = Links { next_node: 0, next_local: 0, cost: 0, suspected: 0, marks: 0 };
+const NO_LINKS: Links = Links { next_node: 0, next_local: 0, cost: 0, suspected: 0 };
 const NO_BACKEND: Backend =
     Backend { address: [0; 16], mac: [0; 6], node: 0, service: 0, affinity: 0, links: NO_LINKS };
 const NO_NODE: Node = Node {
@@ -285,15 +287,6 @@ impl ConntrackTables for Memory<'_> {
         observe(&self.connections, key, flow, events);
     }
 
-    fn is_noted(&self, key: &FlowKey, note: Note) -> bool {
-        self.spend(0, 1);
-        pins::is_noted(self, key, note)
-    }
-
-    fn note(&self, key: &FlowKey, note: Note) {
-        pins::note(self, key, note);
-    }
-
     fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {
         self.spend(0, 1);
         visit(&self.clients, key, (self.now(), minutes), admits)
@@ -315,6 +308,15 @@ impl SearchTables for Memory<'_> {
 
     fn pin(&self, key: u64, backend: u32) {
         pins::pin(self, key, backend);
+    }
+
+    fn is_noted(&self, key: &FlowKey, note: Note) -> bool {
+        self.spend(0, 1);
+        pins::is_noted(self, key, note)
+    }
+
+    fn note(&self, key: &FlowKey, note: Note) {
+        pins::note(self, key, note);
     }
 
     fn query_task(&self, key: &mut FlowKey, flow: (&Flow, bool), task: (u16, u32)) -> u32 {

@@ -11,7 +11,7 @@ use shoal_api::{
     RouteBackend, RouteNode, RouteService,
 };
 use shoal_datapath::abi::{self, ANY_WAY, ANYCAST, ARRIVED, Endpoint, Mac, SERVES};
-use shoal_datapath::lb::pins::Note;
+use shoal_datapath::search::pins::Note;
 use shoal_datapath::wire::protocol::UDP;
 use shoal_datapath::wire::protocol::{Protocol, frontend_index};
 use shoal_routing::plan::SEARCHED_FOR;
@@ -291,7 +291,10 @@ impl Cluster {
             let id = format!("n{number}");
             host.state.plan(&id);
             host.state.age(Duration::from_secs(self.seconds.into()));
-            let plan = host.state.plan(&id);
+            let mut plan = host.state.plan(&id);
+            if !self.searches {
+                plan.backends.values_mut().for_each(|it| it.links = abi::Links::default());
+            }
             host.lower(plan);
             let unseen = NOW + self.seconds - host.world.now;
             host.world.now += unseen;
@@ -317,8 +320,6 @@ impl Cluster {
                 node_id: format!("n{number}"),
                 data_path_addr: address_of(*number).to_string(),
                 labels: weight.into_iter().collect(),
-                keeps_clients: true,
-                searches: self.searches,
                 ..RouteNode::default()
             })
         };

@@ -31,7 +31,7 @@ impl Dice {
 
 /// Returns the number of packets that were checked, or what went wrong.
 ///
-/// * `searches` - false for a cluster with a node of an older release.
+/// * `searches` - false removes the links between backends, so that no search begins.
 fn run(seed: u64, searches: bool) -> Result<usize, String> {
     run_events(seed, (searches, EVENTS), |_, cluster, dice| Event::draw(cluster, dice))
 }

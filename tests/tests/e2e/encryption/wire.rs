@@ -85,8 +85,8 @@ fn captured(cluster: &Cluster, act: impl FnOnce()) -> String {
     String::from_utf8_lossy(&cluster.must(capture.finish())).into_owned()
 }
 
-/// Requests on connections that other nodes' new tasks must pass on to their previous owner.
-fn daisy_chain(cluster: &Cluster, port: u16) {
+/// Sends requests on connections whose task must be searched for after a scale-up.
+fn search(cluster: &Cluster, port: u16) {
     let name = format!("grows{port}");
     let publish = format!("{port}:80");
     cluster.responders(
@@ -134,7 +134,7 @@ fn no_payload_is_seen_between_nodes_also_without_the_device_or_a_route() {
     };
     let works = |port| {
         all(2 * TIMEOUT).into_iter().for_each(|outcome| cluster.must(outcome));
-        daisy_chain(&cluster, port);
+        search(&cluster, port);
     };
     let ways = ["ingress4", "ingress6", "overlay4", "overlay6"];
     let kinds = ["udp100", "udp1440", "udp5000", "icmp", "tcp"];

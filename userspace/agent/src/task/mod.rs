@@ -405,7 +405,7 @@ impl TaskLoop {
             TaskCondition::Recovering => tracing::info!("task {name} is readmitted gradually"),
             _ => tracing::info!("task {name} is back at full weight"),
         }
-        let closed_port = findings.closed.unwrap_or(0).into();
+        let closed_port = findings.closed.or(findings.stalled).unwrap_or(0).into();
         self.observe(TaskStatus {
             condition: condition.into(),
             err,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use shoal_api::compat::NOT_ACCEPTING;
 use shoal_api::{ErrorReason, TaskCondition, TaskStatus};
 use shoal_routing::Condition;
 
@@ -37,7 +36,7 @@ impl Findings {
     pub(crate) fn recall(status: &TaskStatus) -> Self {
         let err = Some(status.err.clone()).filter(|it| !it.is_empty());
         let none = Self::default();
-        match (status.condition(), status.port_not_accepting()) {
+        match (status.condition(), u16::try_from(status.closed_port).ok().filter(|it| *it != 0)) {
             (TaskCondition::NotReady, _) => Self { not_ready: err, ..none },
             (TaskCondition::Ejected, _) => {
                 Self { outlier: err.map(|it| (Condition::Ejected, it)), ..none }
@@ -68,7 +67,10 @@ impl Findings {
 
     /// The condition and the error of the task's status.
     pub(crate) fn status(&self) -> (TaskCondition, String) {
-        let refusal = self.closed.or(self.stalled).map(|it| format!("{NOT_ACCEPTING}{it}/tcp"));
+        let refusal = self
+            .closed
+            .or(self.stalled)
+            .map(|it| format!("the task does not accept connections on port {it}/tcp"));
         let other = refusal.or_else(|| self.unopened.clone()).unwrap_or_default();
         match (&self.not_ready, &self.outlier) {
             (Some(why), _) => (TaskCondition::NotReady, why.clone()),

@@ -16,7 +16,7 @@ pub struct Args {
         value_name = "true|false", hide_possible_values = true)]
     autolock: Option<bool>,
     /// Add an address or network to the cluster's deny list, as `shoal deny add` does. Repeatable.
-    #[arg(long, alias = "deny-from-add", value_name = "NETWORK", value_parser = deny_list::network)]
+    #[arg(long, value_name = "NETWORK", value_parser = deny_list::network)]
     deny_from: Vec<IpNetwork>,
     /// Remove an entry of the cluster's deny list. Repeatable.
     #[arg(long, value_name = "NETWORK", value_parser = deny_list::network)]

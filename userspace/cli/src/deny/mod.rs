@@ -10,13 +10,11 @@ use anyhow::{Context as _, ensure};
 use clap::Subcommand;
 use ipnetwork::IpNetwork;
 use shoal_api::deny_list::Lists;
-use shoal_api::features::Feature;
 use shoal_api::limits::MOST_DENIED;
 use shoal_api::{DenyList, ListRequest, UpdateDenyListRequest, deny_list, suggest, text};
 
 use crate::client::{Client, needs_upgrade};
 use crate::listing::{Listing, Output};
-use crate::service::feature_gate;
 use crate::{say, sentence, warn};
 
 /// Shards that one request changes at most: all of them would not fit in a Raft entry.
@@ -218,9 +216,6 @@ pub async fn update(
     add: &BTreeSet<IpNetwork>,
     remove: &BTreeSet<IpNetwork>,
 ) -> anyhow::Result<(usize, usize)> {
-    if !list.is_empty() {
-        feature_gate::require(client, Feature::DENY_LISTS).await?;
-    }
     let mut requests: BTreeMap<u8, UpdateDenyListRequest> = BTreeMap::new();
     let part = |network: &IpNetwork| deny_list::shard(*network) / SHARDS_TOGETHER;
     for network in add {

@@ -77,7 +77,9 @@ fn update(state: &Snapshot, service: &Service) -> Option<Finding> {
             )
         }
         UpdateState::RollbackCompleted => {
-            let why = status.has_canary_failed().then(|| status.message.clone()).or(failure)?;
+            let why = (status.reason() == shoal_api::ErrorReason::CanaryFailed)
+                .then(|| status.message.clone())
+                .or(failure)?;
             let at = status.completed_at_ns;
             (Duration::from_nanos(state.now_ns.saturating_sub(at)) < RECENT).then(|| {
                 Area::Update.warning(name, format!("rolled back {}: {why}", ago(at, state.now_ns)))

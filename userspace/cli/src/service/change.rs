@@ -43,7 +43,6 @@ pub async fn change(
         };
         match edit(service)? {
             Change::Spec(spec) => {
-                super::feature_gate::check(client, &spec, service.spec.as_ref()).await?;
                 if attempt == 1 {
                     crate::preflight::check_write(client, service.spec.as_ref(), &spec).await?;
                 }

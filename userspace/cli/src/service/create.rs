@@ -78,7 +78,6 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     validate::service_spec(&labelled)?;
     validate::service_restrictions(None, &labelled)?;
     warnings::warn(None, &spec);
-    super::feature_gate::check(client, &spec, None).await?;
     crate::address::warn_of_unknown(client, labelled.ports()).await;
     let networks = task(&mut spec).networks.iter_mut();
     networks::identify(client, networks.map(|network| &mut network.target)).await?;

@@ -6,7 +6,6 @@ mod convergence;
 pub mod create;
 mod differences;
 mod envfile;
-pub mod feature_gate;
 mod files;
 mod flags;
 pub mod help;

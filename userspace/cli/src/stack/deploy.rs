@@ -94,8 +94,6 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     }
     warn::print(&plan.warnings);
     for step in &plan.services {
-        let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
-        service::feature_gate::check(client, &step.spec, stored).await?;
         check_volumes(client, &step.spec).await?;
         crate::address::warn_of_unknown(client, step.spec.ports()).await;
     }

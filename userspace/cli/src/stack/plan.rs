@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use anyhow::{Result, bail};
 use shoal_api::{
-    BRIDGE, FileKind, FileSpec, NetworkSpec, PortConfig, Service, ServiceSpec, access, escape,
-    labels, validate,
+    BRIDGE, FileKind, FileSpec, NetworkSpec, PortConfig, Service, ServiceSpec, access, labels,
+    validate,
 };
 use shoal_stack::{DATA_LABEL, FILE_LABEL, File, Origin, Stack};
 
@@ -147,9 +147,6 @@ impl Plan {
             let (mut spec, on_all_addresses) = (service.spec, service.on_all_addresses);
             plan.rename(&mut spec);
             let known = present.service(&spec.name).cloned();
-            if let Some(node) = &present.old_node {
-                plan.suit_old_node(node, known.as_ref().and_then(|it| it.spec.as_ref()), &mut spec);
-            }
             let changes = match known.as_ref().and_then(|known| known.spec.as_ref()) {
                 None => Vec::new(),
                 Some(old) if !is_of(name, &old.labels) => bail!(service.at.error(format!(
@@ -249,29 +246,6 @@ impl Plan {
         };
         self.names.entry(kind).or_default().insert(called.clone(), spec.name);
         Ok(())
-    }
-
-    /// Older releases ignored `devices` and `security_opt`, and the managers refuse them while one
-    /// runs. So that such files still deploy, a service does not begin to use them until then.
-    fn suit_old_node(&mut self, node: &str, old: Option<&ServiceSpec>, spec: &mut ServiceSpec) {
-        let old = old.and_then(|old| old.task.as_ref()?.container.clone()).unwrap_or_default();
-        let task = spec.task.get_or_insert_default();
-        // An older leader refuses options without a driver.
-        if let Some(driver) = task.log_driver.as_mut().filter(|driver| driver.name.is_empty()) {
-            "json-file".clone_into(&mut driver.name);
-        }
-        let container = task.container.get_or_insert_default();
-        let before = (container.devices.len(), container.privileges.is_some());
-        container.devices.retain(|device| !device.optional || !old.devices.is_empty());
-        container.privileges.take_if(|_| old.privileges.is_none_or(|old| old.is_default()));
-        if before != (container.devices.len(), container.privileges.is_some()) {
-            self.stays.push(format!(
-                "service {} runs without its devices and security_opt: upgrade node {}, and \
-                 deploy again",
-                spec.name,
-                escape::terminal(node)
-            ));
-        }
     }
 
     /// Takes the digest off versions that only a rollback still needs, too.

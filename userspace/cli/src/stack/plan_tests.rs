@@ -208,19 +208,6 @@ fn a_network_that_is_there_keeps_its_settings() {
 }
 
 #[test]
-fn a_file_with_keys_that_an_old_node_ignored_still_deploys_beside_one() {
-    let file =
-        "services: {web: {image: a, devices: [/dev/fuse], security_opt: [no-new-privileges]}}";
-    let present = Present { old_node: Some("n2".into()), ..Present::default() };
-    let plan = planned(file, &present, false).unwrap();
-    assert_eq!(shoal_api::features::Feature::of_service(None, &plan.services[0].spec), None);
-    assert!(plan.stays[0].contains("and security_opt: upgrade node n2"), "{:?}", plan.stays);
-    let upgraded = Present { old_node: None, ..deployed(file, present) };
-    let plan = planned(file, &upgraded, false).unwrap();
-    assert_eq!(plan.services[0].changes, ["devices", "security_opt"]);
-}
-
-#[test]
 fn an_external_secret_or_config_that_no_service_uses_need_not_exist() {
     let file = "services: {a: {image: a}}\nsecrets: {k: {external: true}}\n\
                 configs: {c: {external: true}}";

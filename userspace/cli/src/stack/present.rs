@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
-use shoal_api::features::Feature;
 use shoal_api::{
     FileKind, FileSpec, Network, Service, ServiceSpec, UpdateConfigRequest, UpdateSecretRequest,
 };
@@ -29,8 +28,6 @@ pub struct Present {
     pub networks: Vec<Network>,
     pub secrets: Vec<Stored>,
     pub configs: Vec<Stored>,
-    /// A node whose release knows neither devices nor security options.
-    pub old_node: Option<String>,
 }
 
 /// Whether an object belongs to a stack.
@@ -52,10 +49,7 @@ impl Present {
             let version = it.version();
             Stored { id: it.id, version, spec: it.spec.unwrap_or_default(), has_same_data: false }
         });
-        let nodes = client.nodes().await?;
-        let old_node = nodes.iter().find(|node| node.feature_level() < Feature::DEVICES.level);
         Ok(Self {
-            old_node: old_node.map(|node| node.hostname().to_owned()),
             secrets: secrets.collect(),
             configs: configs.collect(),
             networks: client.networks().await?,

@@ -2,7 +2,6 @@
 
 use anyhow::{Result, bail};
 use shoal_api::constraint::abridged;
-use shoal_api::features::Feature;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::{
     AbandonVolume, ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, Volume,
@@ -102,14 +101,7 @@ pub async fn source(
 ) -> Result<String> {
     let mut copies = list(client, &[name]).await?;
     if copies.is_empty() {
-        let is_old = |node: &&Node| node.feature_level() < Feature::VOLUME_LOCATIONS.level;
-        match nodes.iter().find(is_old) {
-            Some(old) => bail!(
-                "the managers have no record of volume {name}: upgrade node {} first",
-                old.hostname()
-            ),
-            None => bail!("get {name}: no such volume"),
-        }
+        bail!("get {name}: no such volume");
     }
     if let Some(word) = chosen {
         let is_id = copies.iter().any(|copy| copy.node_id == word);

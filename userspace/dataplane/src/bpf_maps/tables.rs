@@ -17,7 +17,7 @@ use shoal_datapath::abi::{
     Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer, PeerKey, RING_SIZE, SERVES, Slot, TaskKey, maps,
     ring_key,
 };
-use shoal_datapath::lb::search_budget::Purpose;
+use shoal_datapath::search::budget::Purpose;
 use shoal_routing::Plan;
 use shoal_routing::encryption::Encryption;
 use shoal_routing::lower::ProbeResponses;

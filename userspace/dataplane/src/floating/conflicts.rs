@@ -20,8 +20,7 @@ impl Conflicts {
     pub(super) fn follow(&mut self, floating: &Floating, host: &HostView, now: Duration) {
         let mut before = std::mem::take(&mut self.0);
         let mut start = now;
-        // A node of an older release would pass for a stranger.
-        for (ip, wanted) in floating.ips.iter().filter(|_| floating.has_heartbeats) {
+        for (ip, wanted) in &floating.ips {
             let is_checked = wanted.announce != Announce::Arp && !host.own.contains(ip);
             let link = host.link_of(*ip, "").filter(|_| is_checked);
             let Some((link, candidacy)) = link.zip(wanted.candidacy) else { continue };

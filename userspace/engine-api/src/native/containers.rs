@@ -142,7 +142,7 @@ pub fn shown(container: &Container) -> Value {
         "Args": args,
         "State": {
             "Status": state(container), "Running": container.is_running(), "Paused": false,
-            "Restarting": false, "OOMKilled": status.is_oom_killed(), "Dead": false,
+            "Restarting": false, "OOMKilled": status.reason() == shoal_api::ErrorReason::OutOfMemory, "Dead": false,
             "Pid": container.pid(), "ExitCode": status.exit_code.unwrap_or_default(),
             "Error": status.err, "StartedAt": time::rfc3339(container.started_at_ns()),
             "FinishedAt": time::rfc3339(finished_ns),

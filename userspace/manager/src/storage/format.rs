@@ -1,12 +1,11 @@
 //! Format versions of the Raft log, its entries, snapshots and backups.
 //!
-//! Every release refuses a version that it does not know, but releases up to 0.2 skip unknown
-//! objects. So the version is the feature level that the content needs of managers, or 1 if 0.2 can
-//! read it. An upgrade alone therefore changes no format.
+//! Every release refuses a version that it does not know. The version is the feature level that the
+//! content needs of managers, so an upgrade alone does not keep the previous release from reading.
 
-use shoal_api::features::LEVEL;
+use shoal_api::features::{LEVEL, OLDEST_LEVEL};
 
-/// The version that every release reads.
+/// The version of the releases before 0.3.0, and of Raft's own records in all releases.
 pub const BASE: u32 = 1;
 /// The lowest feature level that has a version of its own.
 const FIRST_VERSIONED: u32 = 5;
@@ -18,7 +17,7 @@ pub struct Unsupported(u32);
 
 /// The version for content that needs this feature level.
 pub fn of_level(level: u32) -> u32 {
-    if level < FIRST_VERSIONED { BASE } else { level }
+    level.max(OLDEST_LEVEL)
 }
 
 /// # Errors

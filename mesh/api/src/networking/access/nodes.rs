@@ -1,4 +1,4 @@
-//! How filters concern nodes: whose release enforces them, and whom a ban locks out.
+//! Finds the nodes that a ban locks out.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -6,34 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnetwork::IpNetwork;
 
 use super::listed;
-use crate::features::Feature;
 use crate::{Node, escape};
-
-/// The feature level from which a node filters ports on the host network.
-const HOST_NETWORK_FILTERS: u32 = 5;
-
-impl Node {
-    /// Whether its release knows deny lists.
-    #[must_use]
-    pub fn has_deny_lists(&self) -> bool {
-        self.feature_level() >= Feature::DENY_FROM.level
-    }
-
-    /// Whether its release applies lists and rate limits to ports on the host network.
-    #[must_use]
-    pub fn filters_host_network(&self) -> bool {
-        self.feature_level() >= HOST_NETWORK_FILTERS
-    }
-}
-
-impl crate::Task {
-    /// The feature level that its node needs to enforce the filters of its service.
-    #[must_use]
-    pub fn filter_level(&self, service: &crate::Service) -> u32 {
-        let is_filtered = || service.spec.as_ref().is_some_and(|spec| spec.access().is_filtered());
-        if self.holds_host_network_ports() && is_filtered() { HOST_NETWORK_FILTERS } else { 0 }
-    }
-}
 
 /// The names of nodes, for a message; `None` without any.
 pub fn hostnames<'n>(nodes: impl IntoIterator<Item = &'n Node>) -> Option<String> {

@@ -101,11 +101,6 @@ pub fn known(texts: &[String]) -> Result<(), InvalidConstraint> {
     Ok(())
 }
 
-/// Whether a constraint asks for a label without a value.
-pub(crate) fn has_empty_value(text: &str) -> bool {
-    Constraint::parse(text).is_ok_and(|constraint| constraint.value.is_empty())
-}
-
 /// Whether the node meets all constraints.
 #[must_use]
 pub fn matches(constraints: &[Constraint], node: &Node) -> bool {

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::balancing::{WHOLE, percent};
-use shoal_api::compat::CANARY_ROLLED_BACK;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     ErrorReason, Service, Task, TaskSample, TaskState, UpdateServiceRequest, UpdateState,
@@ -136,7 +135,7 @@ impl CanaryWatch {
             percent(limit)
         );
         let name = service.name();
-        Some(match roll_back(draft, &service, format!("{CANARY_ROLLED_BACK}: {why}")) {
+        Some(match roll_back(draft, &service, format!("canary rolled back: {why}")) {
             Ok(()) => LogLine::warning(format!("the canary of {name} is rolled back: {why}")),
             Err(Refusal::OutOfSequence) => return None,
             Err(refusal) => LogLine::warning(format!(

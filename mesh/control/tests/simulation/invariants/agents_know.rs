@@ -92,13 +92,11 @@ fn ports_of_services(store: &Store) -> BTreeMap<u32, Vec<shoal_api::PortConfig>>
 }
 
 /// Whether a task on a node that is down has routes all the same.
-fn is_kept(store: &Store, task: &Task, node: &Node, now: Timestamp) -> bool {
-    let mut live = store.nodes().filter(|it| it.state() != NodeState::Down);
+fn is_kept(task: &Task, node: &Node, now: Timestamp) -> bool {
     task.state() == TaskState::Running
         && oracle::is_wanted(task)
         && task.evicted.is_empty()
         && node.silent_since().is_some_and(|since| now < since + Duration::from_mins(5))
-        && live.all(|it| it.description.as_ref().is_none_or(|it| it.feature_level >= 5))
 }
 
 fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
@@ -108,7 +106,7 @@ fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
         // The node was removed, and its tasks are being given up.
         let Some(node) = store.node(&task.node_id) else { continue };
         let is_down = node.state() == NodeState::Down;
-        if is_down && !is_kept(store, task, node, now) {
+        if is_down && !is_kept(task, node, now) {
             continue;
         }
         let service = store.service(&task.service_id).expect("services outlive their tasks");

@@ -62,20 +62,20 @@ fn only_tasks_that_get_new_flows_keep_their_clients() {
     let mut state = web();
     set(&mut state, |web| web.set_affinity(Affinity::ClientIp));
     let minutes = |plan: &Plan| [7, 8].map(|number| plan.backends[&number].affinity);
-    assert_eq!(minutes(&state.plan("n1")), [0, 0], "on nodes of an older release");
-    state.nodes.values_mut().for_each(|node| node.keeps_clients = true);
     let before = state.plan("n1");
     assert_eq!(minutes(&before), [180, 180]);
     state.set_local_view(LocalView { nodes: [(2, Reach::Silent)].into(), ..LocalView::default() });
     let held = state.plan("n1");
-    assert_eq!(minutes(&held), [180, 0]);
+    assert_eq!(minutes(&held), [180, Backend::PASSES_CLIENTS]);
     let steps = crate::diff::diff(&before, &held);
     assert!(matches!(steps[..], [Step::PutBackend(8, _), Step::PutRing(5, _)]), "{}", steps.len());
     assert!(State::restore(&state.save(), &held, "n1").is_some());
     state.backends.get_mut(&7).unwrap().canary = true;
-    assert_eq!(minutes(&state.plan("n1")), [0, 0], "a canary that stands in");
-    state.nodes.values_mut().for_each(|node| node.searches = true);
-    assert_eq!(minutes(&state.plan("n1")), [180, Backend::PASSES_CLIENTS], "with searches");
+    assert_eq!(
+        minutes(&state.plan("n1")),
+        [180, Backend::PASSES_CLIENTS],
+        "a suspected task is stable"
+    );
     state.backends.get_mut(&8).unwrap().set_state(BackendState::Draining);
     assert_eq!(minutes(&state.plan("n1")), [Backend::PASSES_CLIENTS; 2], "without a stable task");
 }

@@ -11,7 +11,6 @@ fn on_three_nodes() -> State {
         backend(10, 5, 3, BackendState::Active),
     ];
     then(&mut state, more.map(|item| (false, item)).into());
-    state.nodes.values_mut().for_each(|node| node.searches = true);
     state
 }
 
@@ -34,15 +33,6 @@ fn a_link_passes_by_suspected_nodes_and_says_so() {
     let (plan, past) = (state.plan("n1"), 10 | Links::SKIPS);
     assert_eq!(linked(&plan, |it| it.next_node), [past, 10, past, 7]);
     assert_eq!(linked(&plan, |it| it.suspected), [0, 1, 0, 0]);
-}
-
-#[test]
-fn one_node_of_an_older_release_leaves_all_to_the_daisy_chain() {
-    let mut state = on_three_nodes();
-    then(&mut state, vec![(false, node(4, "n4", "10.88.0.4"))]);
-    assert_eq!(linked(&state.plan("n1"), |it| it), [Links::default(); 4]);
-    state.set_local_view(LocalView { nodes: [(2, Reach::Silent)].into(), ..<_>::default() });
-    assert_eq!(linked(&state.plan("n1"), |it| it.suspected), [0, 1, 0, 0]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use shoal_datapath::abi::MessageKind::{Absent, Found, Query};
 use shoal_datapath::abi::{
-    Backend, CLOSED, Endpoint, FINISHED, HANDSHAKE, OPEN, PROVISIONAL, UNCONFIRMED, VNI_INGRESS,
+    Backend, CLOSED, Endpoint, FINISHED, HANDSHAKE, OPEN, PROVISIONAL, UNCONFIRMED,
 };
 use shoal_datapath::expecting;
 
@@ -23,8 +23,8 @@ pub fn cases() -> Vec<Case> {
 
 impl Client {
     /// From its ingress node, by the ring.
-    fn selected(self, name: &'static str, open_only: bool) -> Case {
-        Case::new(Hook::MeshTc, name, &self.packet(for_task(TASK_MAC, open_only)))
+    fn selected(self, name: &'static str, may_be_elsewhere: bool) -> Case {
+        Case::new(Hook::MeshTc, name, &self.packet(for_task(TASK_MAC, may_be_elsewhere)))
             .through(VNI_INGRESS, THERE)
             .when(link)
     }
@@ -38,7 +38,7 @@ impl Client {
     }
 
     fn responds(self, case: Case, kind: MessageKind, backend: u32) -> Case {
-        let named = PreviousOwners::from_mac(case.packet[6..].first_chunk().expect("a MAC"));
+        let named = InnerSource::from_mac(case.packet[6..].first_chunk().expect("a MAC"));
         let response = if kind == Found {
             macs(found_at(backend, named.backends[0], 1))
         } else {
@@ -117,7 +117,7 @@ fn segments() -> Vec<Case> {
 fn half_open() -> Vec<Case> {
     let state = |client_end, task_end| in_state(SEGMENT.flow_at(TASK), client_end, task_end);
     let withheld = || having(state(PROVISIONAL, CLOSED));
-    let last = |name, open_only| SEGMENT.relayed(name, for_task(TASK_MAC, open_only));
+    let last = |name, may_be_elsewhere| SEGMENT.relayed(name, for_task(TASK_MAC, may_be_elsewhere));
     let (key, slow) = state(REPEATED, expecting(1));
     let moved = SEGMENT.selected("a slow handshake is no miss at another ingress node", false);
     let moved = moved.when(having((key, Flow { node: 3, ..slow })));
@@ -127,12 +127,6 @@ fn half_open() -> Vec<Case> {
     let reopened = reopened.when(having(state(CLOSED, OPEN)));
     let unmarked = SEGMENT.selected("the mark of another segment does not", true);
     let unmarked = unmarked.when(having(state(BEGUN, expecting(8))));
-    let unlinked = |world: &mut World| {
-        world.backends.values_mut().for_each(|it| it.links = Links::default());
-    };
-    let chained = last("the end of a daisy chain lets the next reset pass", true);
-    let owners = PreviousOwners { open_only: true, ..PreviousOwners::of([PREVIOUS_BACKEND, 0]) };
-    let midway = SEGMENT.relayed("a daisy chain passes it by", [TASK_MAC, owners.to_mac()]);
     let settles =
         |case: Case| SEGMENT.reaches(case.when(withheld()), TASK).keeps(state(OPEN, CLOSED));
     let marked = OPENING.selected("a marked SYN opens a provisional flow", true);
@@ -158,12 +152,6 @@ fn half_open() -> Vec<Case> {
             noted(0),
         ),
         REUSED.caches(REUSED.misses(reused.when(withheld())), noted(0), noted(0)),
-        settles(chained.when(unlinked)),
-        SEGMENT.caches(
-            SEGMENT.leaves(midway.when(withheld()), for_task(PREVIOUS_MAC, true), THIRD),
-            Cache::default(),
-            noted(0),
-        ),
     ]
 }
 
@@ -253,10 +241,31 @@ fn clients() -> Vec<Case> {
             world.backends.entry(number).and_modify(|it| it.affinity = Backend::PASSES_CLIENTS);
         }
     };
+    let expired = |world: &mut World| world.kept.extend([(TASK, 0)]);
+    let by_flow = |world: &mut World| {
+        world.backends.values_mut().for_each(|it| it.affinity = Backend::KEEPS_FLOWS);
+    };
+    let datagram = |name| DNS.selected(name, false).when(sticky);
+    let alone = Client(Kind::Syn, HERE).arriving("a sole task keeps its clients").when(sticky);
+    let alone = alone.when(|world| {
+        world.frontends.entry((Protocol::Tcp, 9090)).and_modify(|it| it.backend = LOCAL_BACKEND);
+    });
     let (leaves, second_leaves) = (drains(LOCAL_BACKEND), drains(SECOND_BACKEND));
     vec![
         OPENING.misses(case("an unknown client is searched for")),
         keeps(OPENING.opens_at(case("a known client stays").when(had(TASK)), TASK), TASK),
+        OPENING.misses(case("so is one whose timeout has passed").when(expired)),
+        keeps(
+            DNS.opens_at(datagram("a known client's datagram stays").when(had(TASK)), TASK),
+            TASK,
+        ),
+        DNS.caches(
+            DNS.misses(datagram("an unknown client's datagram is searched for")),
+            Cache::default(),
+            noted(0),
+        ),
+        DNS.opens_at(datagram("affinity by flow keeps no client").when(by_flow), TASK),
+        keeps(Client(Kind::Syn, HERE).opens_at(alone, TASK), TASK),
         keeps(OPENING.opens_at(last("after a search, a task keeps the client", false), TASK), TASK)
             .provisionally(),
         OPENING

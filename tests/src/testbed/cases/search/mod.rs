@@ -5,6 +5,7 @@
 
 mod at_ingress;
 mod at_task;
+mod end;
 mod overlay;
 mod pins;
 mod too_big;
@@ -13,10 +14,10 @@ use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
     Flow, FlowKey, Links, Mac, Message, MessageKind, NO_PREVIOUS_OWNERS, NODE_LOCAL, RING_SIZE,
-    Slot, VNI_DAISY_CHAIN,
+    Slot, VNI_INGRESS, VNI_RELAY,
 };
 use shoal_datapath::wire::protocol::{ACK, Protocol, SYN};
-use shoal_datapath::{PreviousOwners, Reason, Verdict};
+use shoal_datapath::{InnerSource, Reason, Verdict};
 
 use crate::testbed::packet::{ACKNOWLEDGED, Packet, frame};
 use crate::testbed::search::{Cache, Sought};
@@ -30,8 +31,15 @@ const GAME: u16 = 7777;
 const MINUTES: u16 = 10;
 
 pub fn cases() -> Vec<Case> {
-    [at_task::cases(), at_ingress::cases(), pins::cases(), overlay::cases(), too_big::cases()]
-        .concat()
+    [
+        at_task::cases(),
+        at_ingress::cases(),
+        end::cases(),
+        pins::cases(),
+        overlay::cases(),
+        too_big::cases(),
+    ]
+    .concat()
 }
 
 /// The kinds of packet.
@@ -83,7 +91,7 @@ impl Client {
     }
 
     fn vni(self) -> u32 {
-        VNI_DAISY_CHAIN | u32::from(self.ingress())
+        VNI_RELAY | u32::from(self.ingress())
     }
 
     fn flow_at(self, task: Ipv4Addr) -> (FlowKey, Flow) {
@@ -140,19 +148,19 @@ fn macs(message: Message) -> [Mac; 2] {
     let [high, low] = message.start.to_be_bytes();
     let first = (message.kind as u8) << 6 | message.flags << 4 | high;
     let backends = [message.backend, message.task];
-    let source = PreviousOwners { is_daisy_chained: true, ..PreviousOwners::of(backends) };
+    let source = InnerSource { is_relayed: true, ..InnerSource::naming(backends) };
     [[0x0e, b'S', b'H', b'L', first, low], source.to_mac()]
 }
 
-/// The MACs of a packet for a task, with or without the mark `OPEN_ONLY`.
-fn for_task(task: Mac, open_only: bool) -> [Mac; 2] {
-    let marked = PreviousOwners { open_only, ..PreviousOwners::default() }.to_mac();
-    [task, if open_only { marked } else { NO_PREVIOUS_OWNERS }]
+/// The MACs of a packet for a task, with or without the mark `MAY_BE_ELSEWHERE`.
+fn for_task(task: Mac, may_be_elsewhere: bool) -> [Mac; 2] {
+    let marked = InnerSource { may_be_elsewhere, ..InnerSource::default() }.to_mac();
+    [task, if may_be_elsewhere { marked } else { NO_PREVIOUS_OWNERS }]
 }
 
 /// The source MAC of a datagram that is pinned to node 3, and renews its note.
 fn renewal() -> Mac {
-    PreviousOwners { open_only: true, ..PreviousOwners::of([0, PREVIOUS_BACKEND]) }.to_mac()
+    InnerSource { may_be_elsewhere: true, ..InnerSource::naming([0, PREVIOUS_BACKEND]) }.to_mac()
 }
 
 fn miss(task: u32) -> Message {
@@ -181,8 +189,7 @@ fn link(world: &mut World) {
     for (number, next_node, next_local) in chain {
         let backend = world.backends.get_mut(&number).expect("it is there");
         backend.service = LOCAL_SERVICE;
-        backend.links =
-            Links { next_node, next_local, cost: COST, suspected: 0, marks: NODE_LOCAL };
+        backend.links = Links { next_node, next_local, cost: COST, suspected: 0 };
     }
 }
 

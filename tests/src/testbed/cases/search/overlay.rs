@@ -52,8 +52,7 @@ pub fn cases() -> Vec<Case> {
         )
     };
     let last =
-        PreviousOwners { is_daisy_chained: true, open_only: true, ..PreviousOwners::default() }
-            .to_mac();
+        InnerSource { is_relayed: true, may_be_elsewhere: true, ..InnerSource::default() }.to_mac();
     let pinned = Cache { pin: Some((REMOTE_PEER_BACKEND, 0)), ..none };
     let marked = |world: &mut World| {
         let slot = Slot::new(LOCAL_PEER_BACKEND, [0; 2]).with(Slot::PINNED);

@@ -14,11 +14,11 @@ impl Client {
     }
 
     /// To the task on node 2 or 3.
-    fn goes(self, case: Case, node: Ipv4Addr, open_only: bool) -> Case {
+    fn goes(self, case: Case, node: Ipv4Addr, may_be_elsewhere: bool) -> Case {
         let task = if node == THERE { REMOTE_MAC } else { PREVIOUS_MAC };
         case.is(Verdict::redirect(VXLAN), Reason::TcForwarded)
             .leaves_through(VNI_INGRESS, node)
-            .becomes(&self.packet(for_task(task, open_only)))
+            .becomes(&self.packet(for_task(task, may_be_elsewhere)))
     }
 }
 
@@ -32,8 +32,8 @@ pub fn cases() -> Vec<Case> {
     let segment = |case, to, [before, after]: [Cache; 2]| {
         SEGMENT.caches(SEGMENT.goes(case, to, false), before, after)
     };
-    let datagram = |case, to, open_only, [before, after]: [Cache; 2]| {
-        DATAGRAM.caches(DATAGRAM.goes(case, to, open_only), before, after)
+    let datagram = |case, to, may_be_elsewhere, [before, after]: [Cache; 2]| {
+        DATAGRAM.caches(DATAGRAM.goes(case, to, may_be_elsewhere), before, after)
     };
     let tcp = |name| SEGMENT.in_slot(name, Slot::PINNED);
     let udp = |name| DATAGRAM.in_slot(name, Slot::PINNED);

@@ -12,10 +12,6 @@ const FROM_CLIENT: [Mac; 2] = [UPLINK_MAC, ROUTER_MAC];
 /// The largest packet that the tunnel to node 3 carries.
 const MTU: u32 = 1_430;
 
-pub fn cases() -> Vec<Case> {
-    [searches(), daisy_chains()].concat()
-}
-
 impl Client {
     /// Its IP packet has this length.
     fn sized(self, macs: [Mac; 2], length: u32) -> Packet {
@@ -37,7 +33,7 @@ fn rejected(case: Case, (packet, macs): (&Packet, [Mac; 2]), mtu: u32) -> Case {
     case.is(Verdict::neighbour(UPLINK), Reason::TcTooBig).becomes(&error.between(macs[0], macs[1]))
 }
 
-fn searches() -> Vec<Case> {
+pub fn cases() -> Vec<Case> {
     let started = |case: Case| case.when(link).counts(Reason::SearchStarted);
     let missed = macs(miss(LOCAL_BACKEND));
     let returned =
@@ -71,25 +67,5 @@ fn searches() -> Vec<Case> {
         ),
         sent(DATAGRAM, returned("a query that just fits is sent", &fitting), MTU),
         sent(stranger, returned("no such error has a foreign source", &foreign), MTU + 1),
-    ]
-}
-
-/// In a cluster with an older release.
-fn daisy_chains() -> Vec<Case> {
-    let arriving = |name, client: Client| {
-        let packet = client.sized(FROM_CLIENT, MTU + 1);
-        rejected(case(Hook::IngressTc, name, &packet), (&packet, FROM_CLIENT), MTU)
-    };
-    let chained =
-        |task, next| SEGMENT.sized([task, PreviousOwners::of([next, 0]).to_mac()], MTU + 1);
-    let name = "only the ingress node tells the client";
-    vec![
-        arriving("a client hears that its segment is too big for a daisy chain", SEGMENT),
-        arriving("and for the node that may keep it", Client(Kind::Syn, HERE)).when(sticky),
-        case(Hook::MeshTc, name, &chained(TASK_MAC, PREVIOUS_BACKEND))
-            .through(VNI_DAISY_CHAIN | 2, THERE)
-            .is(Verdict::redirect(VXLAN), Reason::MeshSecond)
-            .leaves_through(VNI_DAISY_CHAIN | 2, THIRD)
-            .becomes(&chained(PREVIOUS_MAC, 0)),
     ]
 }

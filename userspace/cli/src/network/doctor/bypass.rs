@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api::features::Feature;
 use shoal_api::{BypassGroup, BypassReport, BypassState, Node, NodeProgress, NodeState};
 
 use super::{Finding, State};
@@ -56,9 +55,6 @@ fn obstacle(node: &Node, report: Option<&BypassReport>) -> Option<&'static str> 
     if node.state() != NodeState::Ready {
         return Some("not ready");
     }
-    if node.feature_level() < Feature::TUNNEL_BYPASS.level {
-        return Some("older release");
-    }
     report?.groups.iter().any(|it| it.state() == BypassState::PortInUse).then_some("port in use")
 }
 
@@ -89,11 +85,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_blocked_bypass_is_no_fault_and_an_older_peer_needs_no_rule() {
-        for (level, why) in [(Feature::TUNNEL_BYPASS.level, ""), (4, " [older release]")] {
+    fn a_blocked_bypass_is_no_fault_and_a_peer_that_is_down_needs_no_rule() {
+        for (state, why) in [(NodeState::Ready, ""), (NodeState::Down, " [not ready]")] {
             let mut nodes = ["a", "b"].map(|id| node(id, NodeState::Ready));
             nodes[1].number = 2;
-            nodes[1].description.as_mut().unwrap().feature_level = level;
+            nodes[1].status.as_mut().unwrap().set_state(state);
             let mut told = progress("a", 1500);
             told.kernel.as_mut().unwrap().bypass =
                 Some(BypassReport::new([(2, BypassState::Blocked)], Received::default()));

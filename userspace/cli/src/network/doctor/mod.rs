@@ -146,7 +146,6 @@ async fn settled(
         examine_managers(&listed, &mut findings);
         let tasks = client.tasks().await?;
         examine_tasks(&nodes, &tasks, &mut findings);
-        examine_filters(client, &nodes, &tasks, &mut findings).await?;
         examine_subnets(&nodes, &client.networks().await?, &mut findings);
         if !may_pass(&findings) || Instant::now() >= deadline {
             let advice = bypass::annotate(&nodes, &progress, &mut findings);
@@ -245,32 +244,6 @@ fn examine_tasks(nodes: &[Node], tasks: &[Task], findings: &mut [Vec<Finding>]) 
             }
         }
     }
-}
-
-/// Whether a node's release ignores the filters of a task on the host network.
-async fn examine_filters(
-    client: &Client,
-    nodes: &[Node],
-    tasks: &[Task],
-    findings: &mut [Vec<Finding>],
-) -> anyhow::Result<()> {
-    let mut tasks: Vec<&Task> = tasks.iter().filter(|it| it.holds_host_network_ports()).collect();
-    if tasks.is_empty() || nodes.iter().all(Node::filters_host_network) {
-        return Ok(());
-    }
-    if crate::deny::stored(client).await?.is_empty() {
-        let mut filtered = client.services().await?;
-        filtered.retain(|it| it.spec.as_ref().is_some_and(|spec| spec.access().is_filtered()));
-        tasks.retain(|task| filtered.iter().any(|it| it.id == task.service_id));
-    }
-    for (node, findings) in nodes.iter().zip(findings).filter(|(it, _)| !it.filters_host_network())
-    {
-        for task in tasks.iter().filter(|task| task.node_id == node.id) {
-            let why = "this release does not filter the host network. Upgrade the node";
-            accuse(findings, format!("task {} is open to all clients: {why}", task.name()));
-        }
-    }
-    Ok(())
 }
 
 /// Whether a host reaches subnets by itself that networks have: new networks keep clear of them,

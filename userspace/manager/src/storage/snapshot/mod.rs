@@ -266,7 +266,7 @@ mod tests {
             let store = Store::restore(shoal_api::Snapshot { required_level, ..store.snapshot() });
             encode(&meta, &store).unwrap()
         };
-        for (level, version) in [(0, 1), (4, 1), (5, 5)] {
+        for (level, version) in [(0, 5), (5, 5), (6, 6)] {
             assert_eq!(at(level)[8], version);
             assert_eq!(decode(&at(level)).unwrap().1.required_level(), level);
         }

@@ -133,10 +133,6 @@ fn add_figures(scrape: &mut Scrape, figures: &Figures) {
     for (reason, counter) in &figures.reasons {
         let family = if reason.is_drop() { family::DROPS } else { family::PACKETS };
         scrape.add(family, &[reason.name()], counter.packets);
-        // Release 0.2.0 has this series.
-        if reason.name() == "tc_reset" {
-            scrape.add(family::PACKETS, &[reason.name()], counter.packets);
-        }
     }
     // The slow path has no series: a difference of counters can fall, which reads as a reset.
     let packets = || figures.reasons.iter().map(|(reason, it)| (reason.name(), it.packets));

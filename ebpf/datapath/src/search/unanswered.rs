@@ -1,4 +1,4 @@
-//! Nodes that respond to probes, but not to the queries of [searches](crate::stages::search).
+//! Nodes that respond to probes, but not to the queries of searches.
 //!
 //! A node whose daemon is down drops queries about ports and nodes that it has not heard of. So
 //! does a dead node while this one's daemon is down, and suspects nobody. Every search would end

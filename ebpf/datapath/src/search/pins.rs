@@ -1,16 +1,15 @@
-//! The cache of [searches](crate::stages::search). Losing an entry costs a search.
+//! The cache of searches. Losing an entry costs a search.
 //!
 //! A *pin*, at the ingress node, sends a flow past the ring to the task where it was found. A
 //! *note*, at a task's node, says that a flow has been searched for. Both are entries of `PINS`, a
 //! set-associative array in which a new entry replaces the oldest of its set.
 
 use crate::{
-    abi::{Address, BACKEND_BITS, FlowKey, PIN_WAYS, PINS_MAX, Slot},
-    hash::{halves, round},
-    lb::LbTables,
-    lb::search_budget::{self, BudgetTables},
+    abi::{BACKEND_BITS, FlowKey, PIN_WAYS, PINS_MAX, Slot},
+    hash::flow_hash,
+    lb::{LbTables, Steered},
     node::Clock,
-    wire::ip::{Family, Ip},
+    search::budget::{self, BudgetTables},
 };
 
 /// Seconds after which a pin's timestamp is renewed. One datagram of a UDP session then visits the
@@ -99,27 +98,12 @@ impl Entry {
     }
 }
 
-/// The key of a flow's pin.
-#[inline(always)]
-#[must_use]
-pub fn pin_key<F: Family>(ip: &Ip<F>, service: u16) -> u64 {
-    let rest = u64::from(service) << 8 | u64::from(ip.protocol.number());
-    key_of([&F::wide(ip.source), &F::wide(ip.destination)], rest << 32 | u64::from(ip.ports()))
-}
-
-/// The key of its note.
+/// The key of a flow's note.
 #[inline(always)]
 #[must_use]
 pub fn note_key(key: &FlowKey) -> u64 {
     let ports = u64::from(key.client_port) << 16 | u64::from(key.task_port);
-    !key_of([&key.client, &key.task], u64::from(key.protocol) << 32 | ports)
-}
-
-#[inline(always)]
-fn key_of([one, other]: [&Address; 2], rest: u64) -> u64 {
-    let ([a, b], [c, d]) = (halves(one), halves(other));
-    let addresses = round(round(round(round(a, 0) ^ b, 1) ^ c, 0) ^ d, 1);
-    round(round(addresses ^ rest, 0), 1)
+    !flow_hash([&key.client, &key.task], u64::from(key.protocol) << 32 | ports)
 }
 
 /// The first index of a key's set.
@@ -172,7 +156,7 @@ pub fn pin<T: PinTables + Clock>(tables: &T, key: u64, backend: u32) {
 #[inline(always)] // the body of a global function
 pub fn note<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: Note) {
     if note != Note::NONE {
-        tables.set_budget(search_budget::NOTES_UNTIL, (tables.now() + SESSION_NOTE).into());
+        tables.set_budget(budget::NOTES_UNTIL, (tables.now() + SESSION_NOTE).into());
     }
     pin(tables, note_key(key), note.0);
 }
@@ -182,26 +166,12 @@ pub fn note<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: Note) 
 pub fn is_noted<T: PinTables + BudgetTables>(tables: &T, key: &FlowKey, note: Note) -> bool {
     let now = tables.now();
     // Spares new flows a cache miss, on most nodes.
-    if tables.budget(search_budget::NOTES_UNTIL) <= now.into() {
+    if tables.budget(budget::NOTES_UNTIL) <= now.into() {
         return false;
     }
     let (_, entry) = find(tables, note_key(key));
     let lifetime = if note == Note::SESSION { SESSION_NOTE } else { CLOSED_NOTE };
     Note(entry.backend()).covers(note) && entry.age(now) <= lifetime
-}
-
-/// The kinds of packet that [`steer`] tells apart.
-#[repr(u32)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Steered {
-    /// Begins a connection, whose ports a pinned one may have had.
-    Syn,
-    /// Any other TCP packet.
-    Segment,
-    /// A whole datagram.
-    Datagram,
-    /// A fragment of one, or an ICMP error about one.
-    Fragment,
 }
 
 /// The slot that counts for a flow: with its pin's backend, and with [`Slot::SEARCH`] if a task
@@ -216,8 +186,7 @@ pub fn steer<T: PinTables + BudgetTables + LbTables>(
     let is_udp = matches!(packet, Steered::Datagram | Steered::Fragment);
     let (index, entry) = find(tables, key);
     if entry.0 == 0 {
-        let searches =
-            is_udp && slot.has(Slot::MOVED) && search_budget::allows_datagram(tables, service);
+        let searches = is_udp && slot.has(Slot::MOVED) && budget::allows_datagram(tables, service);
         return if searches { slot.with(Slot::SEARCH) } else { slot };
     }
     if packet == Steered::Syn {

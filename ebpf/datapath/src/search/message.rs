@@ -1,13 +1,14 @@
 //! A search's [`Message`] on the wire, in the inner MACs of the packet that is searched for.
 //!
 //! The destination is [`PREFIX`], which no task has, and 16 bits: from the highest on, the kind
-//! (2), the flags (2) and the first node (12). The source has the layout of [`PreviousOwners`],
+//! (2), the flags (2) and the first node (12). The source has the layout of [`InnerSource`],
 //! with the message's two backends.
 
 use crate::{
     abi::{Message, MessageKind, NODES_MAX, Request},
     wire::bytes::MacWords,
-    wire::previous_owners::PreviousOwners,
+    wire::inner_source::InnerSource,
+    wire::packet::{Packet, macs},
 };
 
 const PREFIX: u32 = u32::from_ne_bytes(*b"\x0eSHL");
@@ -21,32 +22,33 @@ impl Message {
         request.mac_start == PREFIX
     }
 
-    /// The message of such a request.
+    /// Reads the message of such a request's packet.
     #[inline(always)]
-    pub(crate) const fn of(request: &Request) -> Self {
-        let bits = u16::from_be(request.mac_end);
+    pub(crate) fn read<P: Packet>(packet: &P) -> Option<Self> {
+        let [[.., high, low], source] = macs(packet)?;
+        let bits = u16::from_be_bytes([high, low]);
         let kind = match bits >> (NODE_BITS + 2) {
             0 => MessageKind::Miss,
             1 => MessageKind::Query,
             2 => MessageKind::Absent,
             _ => MessageKind::Found,
         };
-        let [backend, task] = request.previous_owners;
+        let [backend, task] = InnerSource::from_mac(&source).backends;
         let (flags, start) = ((bits >> NODE_BITS & 3) as u8, bits & ((1 << NODE_BITS) - 1));
-        Self { backend, task, cursor: 0, start, kind, flags }
+        Some(Self { backend, task, cursor: 0, start, kind, flags })
     }
 
-    /// Its destination and source MAC.
+    /// Returns its destination and source MAC.
     ///
     /// * `marks` - the flow's [`INGRESS_MARKS`](crate::abi::INGRESS_MARKS).
     #[inline(always)]
     #[must_use]
     pub const fn macs(&self, marks: u8) -> [MacWords; 2] {
         let bits = ((self.kind as u16) << 2 | self.flags as u16) << NODE_BITS | self.start;
-        let source = PreviousOwners {
+        let source = InnerSource {
             backends: [self.backend, self.task],
-            open_only: false,
-            is_daisy_chained: true,
+            may_be_elsewhere: false,
+            is_relayed: true,
             ingress_marks: marks,
         };
         [(PREFIX, bits.to_be()), source.words()]
