@@ -91,7 +91,7 @@ fn known_flows_stay_in_their_hook_and_rare_packets_go_to_a_stage() {
     check("a flow known where the ring sends it stays", None);
     check("the task's end of an egress connection is noted", None);
     check("VXLAN from the port of probes passes", None);
-    check("a SYN is never sent on", None);
+    check("a SYN is not searched for", None);
     check("an echo request leaves with another identifier", Some(Stage::Task));
     check("a task of the same node is reached at once", None);
     check("a connection to the task itself is remembered when it begins", Some(Stage::Direct));

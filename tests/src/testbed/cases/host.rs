@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 
 use shoal_datapath::abi::{
-    DIRECT_RETURN, ELSEWHERE, Flow, FlowKey, Frontend, HOST_LINK_MAC, Mac, NO_PREVIOUS_OWNERS,
-    SnatEntry, SnatKey, TO_FLOATING_IP, VNI_INGRESS, VNI_RETURN,
+    DIRECT_RETURN, ELSEWHERE, Flow, FlowKey, Frontend, HOST_LINK_MAC, Mac, NODE_LOCAL, SnatEntry,
+    SnatKey, TO_FLOATING_IP, VNI_INGRESS, VNI_RETURN,
 };
 use shoal_datapath::wire::ip::mapped;
 use shoal_datapath::wire::protocol::{ACK, Protocol, RST, SYN};
@@ -18,6 +18,8 @@ use super::bound::{FLOATER, float};
 const NONE: Mac = [0; 6];
 /// Source MAC of a task's answer to a client on its way to the host's stack.
 const ANSWER_MAC: Mac = [2, 0, 0, 0, 0, 0];
+/// Inner source MAC of a request whose client is on the ingress node.
+pub(super) const OF_LOCAL_CLIENT: Mac = [2 | NODE_LOCAL, 0, 0, 0, 0, 0];
 /// Source MAC of a task's packet for its own node.
 const FROM_TASK: Mac = [6, 0, 0, 0, 0, 0];
 const LOCALHOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -37,7 +39,7 @@ fn to_task() -> Packet {
 /// The flow of a client on this host at port 40000 to port 9090 of an address.
 fn own_flow(frontend: Ipv4Addr, node: u16) -> (FlowKey, Flow) {
     let (key, flow) = flow(Protocol::Tcp, 90, frontend, 9090, node);
-    (FlowKey { client: mapped(HERE.octets()), ..key }, flow)
+    (FlowKey { client: mapped(HERE.octets()), ..key }, Flow { client_end: NODE_LOCAL, ..flow })
 }
 
 /// The flow of `LEAVER` from its port 40000 to a port of this host.
@@ -107,7 +109,7 @@ fn clients() -> Vec<Case> {
             .is(Verdict::redirect(VXLAN), Reason::TcForwarded)
             .leaves_through(VNI_INGRESS, THERE)
             .serves(REMOTE_SERVICE)
-            .becomes(&remote(HERE, HERE).between(REMOTE_MAC, ANSWER_MAC)),
+            .becomes(&remote(HERE, HERE).between(REMOTE_MAC, OF_LOCAL_CLIENT)),
         host(
             "a client on the host reaches a remote task at the loopback's address",
             &remote(LOCALHOST, LOCALHOST),
@@ -115,7 +117,7 @@ fn clients() -> Vec<Case> {
         .is(Verdict::redirect(VXLAN), Reason::TcForwarded)
         .leaves_through(VNI_INGRESS, THERE)
         .serves(REMOTE_SERVICE)
-        .becomes(&remote(HERE, LOCALHOST).between(REMOTE_MAC, ANSWER_MAC)),
+        .becomes(&remote(HERE, LOCALHOST).between(REMOTE_MAC, OF_LOCAL_CLIENT)),
         passes("what is for no published port is the host's", &on_host(HERE, HERE).tcp(40_000, 22)),
         passes("what is neither TCP nor UDP is the host's", &on_host(HERE, HERE).payload(&[8; 16])),
         passes(
@@ -350,7 +352,7 @@ fn at_a_floating_ip() -> Vec<Case> {
             .when(|world| world.restrict(&[HERE], 32))
             .is(Verdict::redirect(VXLAN), Reason::TcForwarded)
             .serves(REMOTE_SERVICE)
-            .becomes(&syn(8080).between(REMOTE_MAC, NO_PREVIOUS_OWNERS))
+            .becomes(&syn(8080).between(REMOTE_MAC, OF_LOCAL_CLIENT))
             .leaves_through(VNI_INGRESS, THERE),
         host("and one without it drops them", &syn(8080))
             .when(floats)

@@ -192,6 +192,6 @@ fn others() -> Vec<Case> {
         .is(Verdict::redirect(VXLAN), Reason::TcForwarded)
         .serves(REMOTE_SERVICE)
         .leaves_through(VNI_INGRESS, THERE)
-        .becomes(&on_host(NO_IPV4).between(REMOTE_MAC, NO_PREVIOUS_OWNERS)),
+        .becomes(&on_host(NO_IPV4).between(REMOTE_MAC, super::host::OF_LOCAL_CLIENT)),
     ]
 }

@@ -63,7 +63,8 @@ pub fn cases() -> Vec<Case> {
             Hook::HostTc,
             "the host's connection to an unreachable service goes on",
             &on_host(request(8080)),
-        ),
+        )
+        .becomes(&on_host(request(8080)).between(REMOTE_MAC, super::host::OF_LOCAL_CLIENT)),
         refusing(
             Hook::IngressXdp,
             "an open connection to an unreachable service goes on",

@@ -78,7 +78,11 @@ fn segments() -> Vec<Case> {
     merged.context.decapsulated = true;
     let mut untagged = case("one that has bypassed the tunnel is").of_segments(3).verified(2);
     (untagged.context.decapsulated, untagged.context.untagged) = (true, true);
+    let moved = SEGMENT.packet([TASK_MAC, InnerSource::naming([PREVIOUS_BACKEND, 0]).to_mac()]);
+    let known = Case::new(Hook::MeshTc, "a flow known where the ring sends it stays", &moved);
+    let known = known.through(VNI_INGRESS, THERE).when(link).when(having(SEGMENT.flow_at(TASK)));
     vec![
+        SEGMENT.reaches(known, TASK),
         SEGMENT.misses(case("a segment of an unknown connection returns to its ingress node")),
         SEGMENT.misses(case("so does one of a closed connection").when(closed())),
         SEGMENT.leaves(case("and one whose task is gone").when(gone), macs(miss(0)), THERE),
