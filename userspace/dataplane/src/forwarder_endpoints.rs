@@ -6,6 +6,7 @@ use shoal_routing::keys::address_bytes;
 use shoal_routing::lower::Server;
 use shoal_routing::ring::mix;
 
+use crate::bpf::programs::Group;
 use crate::endpoints::{Ended, Endpoints, prefix};
 use crate::error::Error;
 use crate::load::Dataplane;
@@ -17,6 +18,7 @@ fn digest(task_id: &str) -> u64 {
 
 impl Dataplane {
     pub(crate) fn put_forwarder(&mut self, link: &TaskLink, server: Server) -> Result<(), Error> {
+        self.links.lock().require(Group::External)?;
         self.tables.bindings.provide()?;
         let mtus = self.mtus(link);
         let forwarder = Forwarder {

@@ -28,6 +28,7 @@ mod unload;
 mod wireguard;
 
 pub use attach::xdp::boot::attach_at_boot;
+pub use bpf::preload::Preload;
 pub use bpf_maps::flow_table::FlowTable;
 pub use error::{Error, LoadError};
 pub use host::net::is_floating;

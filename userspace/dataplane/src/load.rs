@@ -5,7 +5,7 @@
 //!    put aside; the programs attached keep forwarding with them until the first plan has filled
 //!    the new maps, then all links change over. The flows pass to the new programs.
 //! 3. Programs: those of this build as the last process left them, others loaded anew and swapped
-//!    under the pinned links, without a gap.
+//!    under the pinned links, without a gap. Optional ones are loaded when they are first needed.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    ABI_VERSION, Config, DECAP_GSO, FLOWS_PER_SET, RETURN_BY_XDP, maps, programs,
+    ABI_VERSION, Config, DECAP_GSO, FLOWS_PER_SET, FORWARDER, RETURN_BY_XDP, maps, programs,
 };
 use shoal_loops::supervise;
 use shoal_routing::Plan;
@@ -29,13 +29,15 @@ use crate::attach::{xdp_judge, xdp_sampler};
 use crate::bpf::kernel_release::has_gso_decap_fix;
 use crate::bpf::object;
 use crate::bpf::pins::Pins;
+use crate::bpf::preload::Preload;
+use crate::bpf::programs::{Group, Programs};
 use crate::bpf::traced::{Loading, Tracing};
 use crate::bpf_maps::address_links::AddressLinks;
 use crate::bpf_maps::addresses::Addresses;
 use crate::bpf_maps::endpoints::EndpointTables;
 use crate::bpf_maps::flow_growth::Growth;
 use crate::bpf_maps::ipsec::IpsecPolicies;
-use crate::bpf_maps::maps::take;
+use crate::bpf_maps::maps::open_in;
 use crate::bpf_maps::meter::MapMeter;
 use crate::bpf_maps::nodes::Nodes;
 use crate::bpf_maps::own_ports::{HostPorts, Shortage};
@@ -118,6 +120,14 @@ impl Dataplane {
     /// # Errors
     /// [`LoadError`] says what is missing and what to do; what forwarded before forwards on.
     pub async fn load(options: Options) -> Result<Self, LoadError> {
+        Self::load_with(options, None).await
+    }
+
+    /// The same as [`load`](Self::load), and faster if nothing is pinned and a preload has run.
+    ///
+    /// # Errors
+    /// As for [`load`](Self::load).
+    pub async fn load_with(options: Options, preload: Option<Preload>) -> Result<Self, LoadError> {
         check_privileges()?;
         // Kernels before 5.11 count maps against this limit; later ones do not care.
         if let Err(error) = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY) {
@@ -126,13 +136,16 @@ impl Dataplane {
         let net = Net::open().map_err(Error::io("open a netlink socket"))?;
         let seen = HostNetwork::read(&net, &options).await?;
         let data_path = choose(&options, &seen, &BTreeSet::new()).data_path?;
+        let preloaded = match preload {
+            Some(preload) => preload.finish().await,
+            None => None,
+        };
         let pins = Pins::open(&options.pin_dir)?;
         let before = Before::find(&pins)?;
         if let (Before::Nothing, Some(list)) = (&before, &options.xdp_boot_list) {
             boot::note_unread_list(&pins, list, &seen.interfaces);
         }
-        let forwards = matches!(before, Before::Forwarding(Some(_)));
-        let result = Self::load_into(&pins, options.clone(), (net, data_path), forwards).await;
+        let result = Self::load_into(&pins, options.clone(), (net, data_path), preloaded).await;
         if result.is_err() {
             // Nothing half-made stays of a first start. What forwarded before forwards on.
             match before {
@@ -145,44 +158,39 @@ impl Dataplane {
         result
     }
 
-    /// * `forwards` - an earlier process of this release has left programs.
     async fn load_into(
         pins: &Pins,
         options: Options,
         (net, data_path): (Net, Interface),
-        forwards: bool,
+        preloaded: Option<Programs>,
     ) -> Result<Self, LoadError> {
         let changing_over = make_room(pins)?;
-        let mut ebpf = object::load(pins, &options)?;
+        let programs = object::load(pins, &options, preloaded)?;
+        let dir = &pins.maps();
         let vxlan = vxlan_device(&net, &options).await?;
         let growth = Growth::begin(&pins.maps())?;
 
-        let mut tables = Tables::take(&mut ebpf, &pins.maps())?;
-        if !changing_over {
-            tables.flows.enable(forwards)?;
-        }
+        let mut tables = Tables::open(dir)?;
+        tables.flows.enable()?;
         let settings = tables.settings.clone();
         settings.change(|held| *held = config(&options, &data_path, &vxlan, held))?;
-        let nodes = take(&mut ebpf, maps::NODES)?;
-        let numbers = take(&mut ebpf, maps::NODE_NUMBERS)?;
-        let hints = take(&mut ebpf, maps::NODE_HINTS)?;
-        let other_macs = take(&mut ebpf, maps::OTHER_MACS)?;
-        let (own, sources) = (take(&mut ebpf, maps::ADDRESSES)?, take(&mut ebpf, maps::UPLINKS)?);
-        let other_routes = OtherRoutes::new(take(&mut ebpf, maps::OTHER_ROUTES)?);
-        let route_classes = RouteClassMap::new(take(&mut ebpf, maps::ROUTE_CLASSES)?);
-        let host_ports = HostPorts::new(take(&mut ebpf, maps::PORT_MARKS)?);
+        let nodes = open_in(dir, maps::NODES)?;
+        let numbers = open_in(dir, maps::NODE_NUMBERS)?;
+        let hints = open_in(dir, maps::NODE_HINTS)?;
+        let other_macs = open_in(dir, maps::OTHER_MACS)?;
+        let (own, sources) = (open_in(dir, maps::ADDRESSES)?, open_in(dir, maps::UPLINKS)?);
+        let other_routes = OtherRoutes::new(open_in(dir, maps::OTHER_ROUTES)?);
+        let route_classes = RouteClassMap::new(open_in(dir, maps::ROUTE_CLASSES)?);
+        let host_ports = HostPorts::new(open_in(dir, maps::PORT_MARKS)?);
         floating::remove_ceded(&net, &own).await?;
-        let address_links = AddressLinks::new(take(&mut ebpf, maps::ADDRESS_LINKS)?);
+        let address_links = AddressLinks::new(open_in(dir, maps::ADDRESS_LINKS)?);
         let addresses = Addresses::new(own, sources, address_links, &options);
         let known = (settings, addresses, other_routes, route_classes, host_ports);
-        let ipsec = IpsecPolicies::take(&mut ebpf, &options)?;
-        let of_tasks = (
-            EndpointTables::take(&mut ebpf, &pins.maps())?,
-            TaskFlows::take(&mut ebpf, &pins.maps())?,
-        );
-        let xdp_nics = XdpNicMap::new(take(&mut ebpf, maps::XDP_NICS)?)?;
+        let ipsec = IpsecPolicies::open(dir, &options)?;
+        let of_tasks = (EndpointTables::open(dir)?, TaskFlows::open(dir)?);
+        let xdp_nics = XdpNicMap::new(open_in(dir, maps::XDP_NICS)?)?;
         let xdp = XdpNics::new(pins.clone(), &options, xdp_nics);
-        let links = Arc::new(Mutex::new(Links::new(ebpf, pins.clone(), &options)));
+        let links = Arc::new(Mutex::new(Links::new(programs, pins.clone(), &options)));
         let endpoints = Endpoints::new(options.clone(), pins.clone(), Arc::clone(&links), of_tasks);
         // In an upgrade, a task that starts before the first plan gets the new programs already.
         links.lock().put_stages()?;
@@ -266,6 +274,9 @@ impl Dataplane {
         self.endpoints.sweep(&self.net).await?;
         self.endpoints.tables.lock().repair_endpoint_cache()?;
         let endpoints = self.endpoints.tables.lock().endpoints();
+        if endpoints.values().any(|it| it.ifindex == FORWARDER) {
+            self.links.lock().require(Group::External)?;
+        }
         let mut anew = 0;
         for interface in tasks {
             let link = task_link(&interface.name);
@@ -301,7 +312,6 @@ impl Dataplane {
         self.tc = self.links.lock().tc();
         self.growth.take().into_iter().try_for_each(Growth::finish)?;
         if self.changing_over {
-            self.tables.flows.enable(true)?;
             self.pins.forget_old()?;
             self.changing_over = false;
         }

@@ -35,12 +35,12 @@ impl Dataplane {
     async fn start_tracing(&mut self, filter: Filter, teller: &Teller) -> Result<(), Error> {
         // `prepare_trace` loads nothing during a changeover.
         let mut traced = self.loading.take().ok_or(Error::ChangingOver)?.programs().await?;
-        let mut map: Array<MapData, Filter> = take(&mut traced, maps::FILTER)?;
+        let mut map: Array<MapData, Filter> = take(&mut traced.ebpf, maps::FILTER)?;
         map.set(0, &filter, 0).map_err(failed(maps::FILTER))?;
-        let events: RingBuf<MapData> = take(&mut traced, maps::EVENTS)?;
-        let lost = take(&mut traced, maps::LOST)?;
+        let events: RingBuf<MapData> = take(&mut traced.ebpf, maps::EVENTS)?;
+        let lost = take(&mut traced.ebpf, maps::LOST)?;
         let events = sys::watch(events).map_err(Error::io("wait for events"))?;
-        let said = EbpfLogger::init(&mut traced);
+        let said = EbpfLogger::init(&mut traced.ebpf);
         let said =
             said.map_err(|error| Error::io("read trace events")(std::io::Error::other(error)))?;
         let said = sys::watch(said).map_err(Error::io("wait for trace events"))?;

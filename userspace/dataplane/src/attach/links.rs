@@ -7,7 +7,6 @@
 use std::error::Error as StdError;
 use std::os::fd::BorrowedFd;
 
-use aya::Ebpf;
 use aya::maps::{MapData, ProgramArray};
 use aya::programs::links::{FdLink, PinnedLink};
 use aya::programs::tc::{SchedClassifierLink, TcAttach, TcHandle};
@@ -19,6 +18,7 @@ use tracing::{debug, info};
 use crate::attach::clsact::{attach_clsact, clsact_handle, detach_clsact};
 use crate::attach::offloads;
 use crate::bpf::pins::{Pins, split_pin_name};
+use crate::bpf::programs::{Group, Programs};
 use crate::bpf::sys;
 use crate::bpf_maps::maps;
 use crate::error::Error;
@@ -53,7 +53,9 @@ impl Tc {
 /// Attaches programs and pins their links.
 #[derive(Debug)]
 pub(crate) struct Links {
-    ebpf: Ebpf,
+    programs: Programs,
+    /// The groups that are loaded, and whose stages are in place.
+    groups: Vec<Group>,
     hooks: TcHooks,
 }
 
@@ -76,15 +78,14 @@ struct TcHooks {
 }
 
 impl Links {
-    /// * `ebpf` - with its programs loaded.
-    pub(crate) fn new(ebpf: Ebpf, pins: Pins, options: &Options) -> Self {
-        let handle = clsact_handle(options);
-        Self { ebpf, hooks: TcHooks { pins, mode: options.tc, handle, tc: None } }
+    pub(crate) fn new(programs: Programs, pins: Pins, options: &Options) -> Self {
+        let hooks = TcHooks { pins, mode: options.tc, handle: clsact_handle(options), tc: None };
+        Self { programs, groups: vec![Group::Core], hooks }
     }
 
     /// From now on, attaches these programs, and gives back those that it attached until now.
-    pub(crate) fn exchange(&mut self, ebpf: &mut Ebpf) {
-        std::mem::swap(&mut self.ebpf, ebpf);
+    pub(crate) fn exchange(&mut self, programs: &mut Programs) {
+        std::mem::swap(&mut self.programs, programs);
     }
 
     pub(crate) fn tc(&self) -> Option<Tc> {
@@ -92,21 +93,37 @@ impl Links {
     }
 
     /// The program that XDP's root is to call.
-    pub(crate) fn xdp_program(&self) -> Result<&ProgramFd, Error> {
-        self.program(programs::INGRESS_XDP)
+    pub(crate) fn xdp_program(&mut self) -> Result<ProgramFd, Error> {
+        self.require(Group::Xdp)?;
+        self.program(programs::INGRESS_XDP)?.try_clone().map_err(Error::io("share a program"))
     }
 
     fn program(&self, name: &'static str) -> Result<&ProgramFd, Error> {
-        let program = self.ebpf.program(name).ok_or(Error::Object { what: "program", name })?;
+        let program = self.programs.ebpf.program(name);
+        let program = program.ok_or(Error::Object { what: "program", name })?;
         program.fd().map_err(|cause| Error::Program { name: name.to_owned(), cause })
+    }
+
+    /// Loads a group and puts its stages in place, unless that has been done.
+    pub(crate) fn require(&mut self, group: Group) -> Result<(), Error> {
+        if !self.groups.contains(&group) {
+            self.put_stages_of(group)?;
+            self.groups.push(group);
+        }
+        Ok(())
     }
 
     /// Puts the stages where hooks look for them. Must precede every attachment of a hook.
     pub(crate) fn put_stages(&mut self) -> Result<(), Error> {
+        self.groups.clone().into_iter().try_for_each(|group| self.put_stages_of(group))
+    }
+
+    fn put_stages_of(&mut self, group: Group) -> Result<(), Error> {
+        self.programs.load(&[group])?;
         let stages = tail_calls().map(|(index, name)| (STAGES, index, name));
-        for (array, index, name) in stages.chain([(XDP_STAGE, 0, programs::GENERAL_XDP)]) {
-            let mut map: ProgramArray<MapData> =
-                maps::open(&self.hooks.pins.maps().join(array), array)?;
+        let stages = stages.chain([(XDP_STAGE, 0, programs::GENERAL_XDP)]);
+        for (array, index, name) in stages.filter(|(.., name)| Group::of_program(name) == group) {
+            let mut map: ProgramArray<MapData> = maps::open_in(&self.hooks.pins.maps(), array)?;
             map.set(index, self.program(name)?, 0).map_err(maps::failed(array))?;
         }
         Ok(())
@@ -137,13 +154,15 @@ impl Links {
         name: &str,
         interface: &Interface,
     ) -> Result<bool, Error> {
-        self.hooks.put_tc((program, classifier(&mut self.ebpf, program)?), name, interface)
+        self.require(Group::of_program(program))?;
+        self.hooks.put_tc((program, classifier(&mut self.programs, program)?), name, interface)
     }
 
     /// A handle of its own to a program. Attaching waits for the kernel, and with this handle
     /// nobody else waits for `self` meanwhile.
     pub(crate) fn lend(&mut self, name: &'static str) -> Result<LentProgram, Error> {
-        let info = classifier(&mut self.ebpf, name)?.info();
+        self.require(Group::of_program(name))?;
+        let info = classifier(&mut self.programs, name)?.info();
         let program = info.and_then(|info| SchedClassifier::from_program_info(info, name.into()));
         let program = program.map_err(|cause| Error::Program { name: name.to_owned(), cause })?;
         Ok(LentProgram { name, program, hooks: self.hooks.clone() })
@@ -294,11 +313,11 @@ pub(crate) fn task_link(interface: &str) -> String {
 }
 
 fn classifier<'a>(
-    ebpf: &'a mut Ebpf,
+    programs: &'a mut Programs,
     name: &'static str,
 ) -> Result<&'a mut SchedClassifier, Error> {
     let missing = Error::Object { what: "program", name };
-    match ebpf.program_mut(name).map(<&mut SchedClassifier>::try_from) {
+    match programs.ebpf.program_mut(name).map(<&mut SchedClassifier>::try_from) {
         Some(Ok(program)) => Ok(program),
         _ => Err(missing),
     }

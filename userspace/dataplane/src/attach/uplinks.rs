@@ -478,13 +478,14 @@ impl UplinkState {
                 }
             }
         }
+        drop(links);
         let main = self.all.iter().filter(|it| it.is_main && it.is_attached);
         let new_xdp = self.xdp.follow(&Wanted {
             uplinks: &main.map(|it| &it.interface).collect::<Vec<_>>(),
             interfaces: &seen.interfaces,
             data_path: self.data_path.index,
             // No guard could see what XDP sends.
-            program: (!self.has_ipsec).then_some(links.xdp_program()?),
+            program: (!self.has_ipsec).then_some(&self.links),
             repairs: self.repairs_xdp,
         })?;
         self.repairs_xdp = false;

@@ -3,5 +3,7 @@
 pub(crate) mod kernel_release;
 pub(crate) mod object;
 pub(crate) mod pins;
+pub(crate) mod preload;
+pub(crate) mod programs;
 pub(crate) mod sys;
 pub(crate) mod traced;

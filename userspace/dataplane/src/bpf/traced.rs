@@ -2,7 +2,6 @@
 
 use std::io;
 
-use aya::Ebpf;
 use aya::maps::{Array, MapData, PerCpuArray, RingBuf};
 use aya_log::EbpfLogger;
 use log::Log;
@@ -14,6 +13,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::bpf::object;
 use crate::bpf::pins::Pins;
+use crate::bpf::programs::Programs;
 use crate::error::Error;
 use crate::options::Options;
 
@@ -22,7 +22,7 @@ const AT_ONCE: usize = 1_024;
 
 /// Traced programs in the verifier, which takes seconds.
 pub(crate) struct Loading {
-    thread: JoinHandle<io::Result<Ebpf>>,
+    thread: JoinHandle<io::Result<Programs>>,
     /// Whether the thread still needs the pins. Closes when it ends.
     needs_pins: watch::Receiver<bool>,
 }
@@ -44,7 +44,7 @@ impl Loading {
         async move { while progress.changed().await.is_ok() {} }
     }
 
-    pub(crate) async fn programs(self) -> Result<Ebpf, Error> {
+    pub(crate) async fn programs(self) -> Result<Programs, Error> {
         let loaded = self.thread.await.map_err(io::Error::from).flatten();
         loaded.map_err(Error::io("load traced programs"))
     }
@@ -59,7 +59,7 @@ impl Loading {
 /// What there is while programs tell what they do.
 pub(crate) struct Tracing {
     /// The programs that will have their places again.
-    pub(crate) plain: Ebpf,
+    pub(crate) plain: Programs,
     pub(crate) filter: Array<MapData, Filter>,
     pub(crate) reader: JoinHandle<()>,
 }
@@ -71,7 +71,7 @@ impl Drop for Tracing {
 }
 
 /// Passes on to the daemon's log what the programs say to developers.
-pub(crate) async fn listen(mut said: AsyncFd<EbpfLogger<&'static dyn Log>>) {
+pub(crate) async fn listen(mut said: AsyncFd<ProgramsLogger<&'static dyn Log>>) {
     while let Ok(mut ready) = said.readable_mut().await {
         ready.get_inner_mut().flush();
         ready.clear_ready();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
 
-use aya::Ebpf;
 use aya::maps::{HashMap, Map, MapData, PerCpuHashMap, PerCpuValues};
 use aya::util::nr_cpus;
 use shoal_datapath::abi::{
@@ -15,7 +14,7 @@ use shoal_routing::keys::address_bytes;
 use crate::bpf_maps::endpoint_cache::EndpointCache;
 use crate::bpf_maps::forwarders::Forwarders;
 use crate::bpf_maps::inner_maps::GrowingHash;
-use crate::bpf_maps::maps::{failed, gone, io_failed, remove, take};
+use crate::bpf_maps::maps::{failed, gone, io_failed, open_in, remove};
 use crate::error::Error;
 
 /// The maps, open.
@@ -34,11 +33,11 @@ fn endpoint_key(mac: Mac) -> EndpointKey {
 
 impl EndpointTables {
     /// Takes the maps out of the object, whose pins are in the directory `pins`.
-    pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(pins: &Path) -> Result<Self, Error> {
         Ok(Self {
-            endpoints: take(ebpf, maps::ENDPOINTS)?,
-            endpoint_cache: EndpointCache(take(ebpf, maps::ENDPOINT_CACHE)?),
-            connections: take(ebpf, maps::CONNECTIONS)?,
+            endpoints: open_in(pins, maps::ENDPOINTS)?,
+            endpoint_cache: EndpointCache(open_in(pins, maps::ENDPOINT_CACHE)?),
+            connections: open_in(pins, maps::CONNECTIONS)?,
             published: GrowingHash::take_over(pins, maps::PUBLISHED)?,
             forwarders: Forwarders::open(pins)?,
         })

@@ -42,10 +42,10 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    /// For `capacity` flows, with the sets that are pinned in `dir` if there are any.
-    pub(crate) fn in_dir(dir: &Path, capacity: u32) -> Self {
-        let pinned = MapInfo::from_pin(dir.join(maps::FLOW_SETS));
-        Self::of(capacity, pinned.ok().map(|sets| sets.max_entries()))
+    /// For `flows_max` or the default capacity, with the sets that are pinned in `dir` if any are.
+    pub(crate) fn new(dir: Option<&Path>, flows_max: Option<u32>) -> Self {
+        let pinned = dir.and_then(|dir| MapInfo::from_pin(dir.join(maps::FLOW_SETS)).ok());
+        Self::of(flows_max.unwrap_or_else(default_capacity), pinned.map(|sets| sets.max_entries()))
     }
 
     fn of(capacity: u32, pinned_sets: Option<u32>) -> Self {
@@ -94,16 +94,13 @@ impl FlowTable {
         sets * FLOWS_PER_SET + self.open_max.saturating_sub(usual_overflow(sets))
     }
 
-    /// Lets programs use the sets, unless they do. No program of a release without sets may run.
-    ///
-    /// * `has_inherited` - programs may have stored flows in the overflow maps.
-    pub(crate) fn enable(&mut self, has_inherited: bool) -> Result<(), Error> {
+    /// Lets programs use the sets, unless they do already.
+    pub(crate) fn enable(&mut self) -> Result<(), Error> {
         let sets = self.sets.len();
         if self.shape()?.sets == sets {
             return Ok(());
         }
-        let overflow_until = if has_inherited { now().overflow_until() } else { 0 };
-        let shape = FlowShape { seeds: rand::random(), sets: 0, overflow_until };
+        let shape = FlowShape { seeds: rand::random(), sets: 0, overflow_until: 0 };
         // In two steps, because a program may read a value that is half written.
         [shape, FlowShape { sets, ..shape }]
             .into_iter()

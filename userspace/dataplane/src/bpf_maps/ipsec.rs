@@ -1,16 +1,16 @@
 //! The map of the host's IPsec policies.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::time::Instant;
 
-use aya::Ebpf;
 use aya::maps::MapData;
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{Address, IpsecRules, maps::IPSEC_POLICIES};
 use shoal_routing::ipsec::Table;
 
-use crate::bpf_maps::maps::{failed, gone, take};
+use crate::bpf_maps::maps::{failed, gone, open_in};
 use crate::bpf_maps::own_ports::Shortage;
 use crate::error::Error;
 use crate::host::ipsec::dropped_without_keys;
@@ -29,10 +29,10 @@ pub(crate) struct IpsecPolicies {
 }
 
 impl IpsecPolicies {
-    pub(crate) fn take(ebpf: &mut Ebpf, options: &Options) -> Result<Self, Error> {
+    pub(crate) fn open(pins: &Path, options: &Options) -> Result<Self, Error> {
         let own = SocketAddr::new(options.data_path_addr, options.vxlan_port);
         Ok(Self {
-            map: Mutex::new(take(ebpf, IPSEC_POLICIES)?),
+            map: Mutex::new(open_in(pins, IPSEC_POLICIES)?),
             table: Mutex::default(),
             inbound: Mutex::default(),
             own,

@@ -19,7 +19,15 @@ where
     T::try_from(map).map_err(failed(name))
 }
 
-/// Opens a pinned map of which the object's own is elsewhere.
+/// Opens a map that is pinned under its name in `dir`.
+pub(crate) fn open_in<T>(dir: &Path, name: &'static str) -> Result<T, Error>
+where
+    T: TryFrom<Map, Error = MapError>,
+{
+    open(&dir.join(name), name)
+}
+
+/// Opens a pinned map.
 pub(crate) fn open<T>(pin: &Path, name: &'static str) -> Result<T, Error>
 where
     T: TryFrom<Map, Error = MapError>,

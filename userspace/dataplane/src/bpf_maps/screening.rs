@@ -4,7 +4,6 @@
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use aya::Ebpf;
 use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, HashMap, MapData};
 use shoal_datapath::abi::{BoundKey, Client, Frontend, ICMP_ERRORS, Limit, RATE_SEED, maps};
@@ -14,7 +13,7 @@ use shoal_routing::plan::Prefix;
 use tracing::warn;
 
 use crate::bpf::sys;
-use crate::bpf_maps::maps::{failed, fd, gone, io_failed, remove, take};
+use crate::bpf_maps::maps::{failed, fd, gone, io_failed, open_in, remove};
 use crate::error::Error;
 
 /// From so many denied networks on, the bitmap is worth its 2 MiB.
@@ -29,8 +28,8 @@ pub(crate) struct Trie {
 }
 
 impl Trie {
-    fn take(ebpf: &mut Ebpf, name: &'static str) -> Result<Self, Error> {
-        Ok(Self { map: take(ebpf, name)?, name })
+    fn open(pins: &Path, name: &'static str) -> Result<Self, Error> {
+        Ok(Self { map: open_in(pins, name)?, name })
     }
 
     pub(crate) fn add(&mut self, (bits, client): Prefix) -> Result<(), Error> {
@@ -60,18 +59,18 @@ pub(crate) struct Screening {
 impl Screening {
     /// Takes the maps out of the object. New ones get the key of the clients' hash, so that nobody
     /// can choose addresses that share another's cells.
-    pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
-        let mut cells: Array<MapData, u64> = take(ebpf, maps::RATE_CELLS)?;
+    pub(crate) fn open(pins: &Path) -> Result<Self, Error> {
+        let mut cells: Array<MapData, u64> = open_in(pins, maps::RATE_CELLS)?;
         if cells.get(&RATE_SEED, 0).map_err(failed(maps::RATE_CELLS))? == 0 {
             cells.set(RATE_SEED, &rand::random::<u64>(), 0).map_err(failed(maps::RATE_CELLS))?;
         }
         let mut screening = Self {
-            allowed: Trie::take(ebpf, maps::ALLOWED)?,
-            denied: Trie::take(ebpf, maps::DENIED)?,
+            allowed: Trie::open(pins, maps::ALLOWED)?,
+            denied: Trie::open(pins, maps::DENIED)?,
             deny_bitmap: MapData::from_pin(pins.join(maps::DENY_BITMAP))
                 .map_err(failed(maps::DENY_BITMAP))?,
-            limits: take(ebpf, maps::LIMITS)?,
-            bound: take(ebpf, maps::BOUND)?,
+            limits: open_in(pins, maps::LIMITS)?,
+            bound: open_in(pins, maps::BOUND)?,
         };
         screening.put_limit(ICMP_ERRORS, Some(Limit::per_second(ICMP_RATE, 0)))?;
         Ok(screening)

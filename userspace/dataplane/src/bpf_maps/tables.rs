@@ -8,7 +8,6 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 use std::sync::Arc;
 
-use aya::Ebpf;
 use aya::maps::{Array, HashMap, MapData, PerCpuArray};
 use parking_lot::Mutex;
 use shoal_datapath::Reason;
@@ -26,7 +25,7 @@ use crate::bpf::sys;
 use crate::bpf_maps::bindings::Bindings;
 use crate::bpf_maps::flow_table::FlowTable;
 use crate::bpf_maps::inner_maps::{Backends, GrowingHash, SearchPins, ServiceCounters};
-use crate::bpf_maps::maps::{by_reason, failed, fd, io_failed, open, take};
+use crate::bpf_maps::maps::{by_reason, failed, fd, io_failed, open_in};
 use crate::bpf_maps::rings::Rings;
 use crate::bpf_maps::screening::Screening;
 use crate::error::Error;
@@ -79,23 +78,23 @@ impl Settings {
 
 impl Tables {
     /// Takes the maps out of the object, whose pins are in the directory `pins`.
-    pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(pins: &Path) -> Result<Self, Error> {
         Ok(Self {
-            frontends: take(ebpf, maps::FRONTENDS)?,
-            screening: Screening::take(ebpf, pins)?,
+            frontends: open_in(pins, maps::FRONTENDS)?,
+            screening: Screening::open(pins)?,
             rings: Rings::open(pins, maps::RINGS)?,
             big_rings: Rings::open(pins, maps::BIG_RINGS)?,
-            search_budgets: take(ebpf, maps::SEARCH_BUDGETS)?,
+            search_budgets: open_in(pins, maps::SEARCH_BUDGETS)?,
             search_pins: SearchPins::take_over(pins)?,
             backends: Backends::take_over(pins)?,
             peers: GrowingHash::take_over(pins, maps::PEERS)?,
-            serving: open(&pins.join(maps::ADDRESSES), maps::ADDRESSES)?,
+            serving: open_in(pins, maps::ADDRESSES)?,
             flows: FlowTable::open(pins)?,
             bindings: Bindings::take_over(pins)?,
-            settings: Settings(Arc::new(Mutex::new(take(ebpf, maps::CONFIG)?))),
-            counters: take(ebpf, maps::COUNTERS)?,
+            settings: Settings(Arc::new(Mutex::new(open_in(pins, maps::CONFIG)?))),
+            counters: open_in(pins, maps::COUNTERS)?,
             services: ServiceCounters::take_over(pins)?,
-            probes: Arc::new(take(ebpf, maps::PROBES)?),
+            probes: Arc::new(open_in(pins, maps::PROBES)?),
         })
     }
 

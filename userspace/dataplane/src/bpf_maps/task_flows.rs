@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use aya::Ebpf;
 use aya::maps::{HashMap, IterableMap as _, MapData};
 use shoal_datapath::abi::{Address, Mac, SnatEntry, SnatKey, maps};
 use shoal_datapath::wire::ip::{mapped, unmapped};
 
 use crate::bpf::sys;
 use crate::bpf_maps::flow_table::FlowTable;
-use crate::bpf_maps::maps::{io_failed, remove, take};
+use crate::bpf_maps::maps::{io_failed, open_in, remove};
 use crate::error::Error;
 
 /// The maps, open.
@@ -24,11 +23,11 @@ pub(crate) struct TaskFlows {
 
 impl TaskFlows {
     /// Takes the maps out of the object, whose pins are in the directory `pins`.
-    pub(crate) fn take(ebpf: &mut Ebpf, pins: &Path) -> Result<Self, Error> {
+    pub(crate) fn open(pins: &Path) -> Result<Self, Error> {
         Ok(Self {
             flows: FlowTable::open(pins)?,
-            snat: take(ebpf, maps::SNAT)?,
-            snat_unanswered: take(ebpf, maps::SNAT_UNANSWERED)?,
+            snat: open_in(pins, maps::SNAT)?,
+            snat_unanswered: open_in(pins, maps::SNAT_UNANSWERED)?,
         })
     }
 

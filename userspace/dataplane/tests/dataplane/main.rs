@@ -18,6 +18,7 @@ mod kernel;
 mod mesh;
 mod next_hops;
 mod ports;
+mod programs;
 mod reachability;
 mod scale;
 mod tasks;

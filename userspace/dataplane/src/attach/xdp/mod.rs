@@ -17,8 +17,8 @@ pub(crate) mod unproven;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aya::programs::ProgramFd;
 use nix::net::if_::if_indextoname;
+use parking_lot::Mutex;
 use shoal_datapath::abi::NO_UPLINK;
 use shoal_routing::lower::{NicHook, NicReport};
 use tokio::sync::watch;
@@ -30,6 +30,7 @@ use self::root::{Cause, GENERIC, NATIVE, XdpRoot};
 use self::status::Status;
 use self::trial::Trials;
 use self::unproven::Unproven;
+use crate::attach::links::Links;
 use crate::attach::offloads;
 use crate::bpf::pins::{Pins, split_pin_name};
 use crate::bpf_maps::xdp_nics::XdpNicMap;
@@ -70,9 +71,9 @@ pub(crate) struct Wanted<'a> {
     pub(crate) interfaces: &'a [Interface],
     /// The index of the uplink on which the settings `native` and `generic` must succeed.
     pub(crate) data_path: u32,
-    /// What the root program calls. `None` makes it pass every packet, because the host has IPsec
-    /// policies.
-    pub(crate) program: Option<&'a ProgramFd>,
+    /// Provides the program that the root calls. `None` makes the root pass every packet, because
+    /// the host has IPsec policies.
+    pub(crate) program: Option<&'a Mutex<Links>>,
     /// Whether to set up again what seems to be in place.
     pub(crate) repairs: bool,
 }
@@ -114,7 +115,7 @@ impl XdpNics {
         let values = nics.iter().map(|nic| (nic.interface.index, nic.map_value()));
         self.map.replace(values.chain(idle.into_iter().map(|index| (index, NO_UPLINK))))?;
         if wanted.repairs && self.pins.xdp_root().exists() {
-            let called = XdpRoot::open(&self.pins).and_then(|mut it| it.call(wanted.program));
+            let called = self.root(wanted.program);
             called.map_err(|cause| LoadError::Feature { feature: "run XDP", cause })?;
         }
         let (before, mut new) = (std::mem::take(&mut self.nics), 0);
@@ -225,7 +226,15 @@ impl XdpNics {
         })
     }
 
-    fn attach_on_trial(&mut self, nic: &Nic, program: Option<&ProgramFd>) -> Result<(), Cause> {
+    /// Opens the root program, and has it call the data plane's.
+    fn root(&self, program: Option<&Mutex<Links>>) -> Result<XdpRoot, Cause> {
+        let program = program.map(|links| links.lock().xdp_program()).transpose()?;
+        let mut root = XdpRoot::open(&self.pins)?;
+        root.call(program.as_ref())?;
+        Ok(root)
+    }
+
+    fn attach_on_trial(&mut self, nic: &Nic, program: Option<&Mutex<Links>>) -> Result<(), Cause> {
         let (unproven, interface) = (self.unproven.clone(), &nic.interface);
         unproven.iter().try_for_each(|it| it.add(interface))?;
         self.attach(nic, program)
@@ -233,10 +242,9 @@ impl XdpNics {
         Ok(trial::begin(&self.pins, interface.index)?)
     }
 
-    fn attach(&mut self, nic: &Nic, program: Option<&ProgramFd>) -> Result<(), Cause> {
+    fn attach(&mut self, nic: &Nic, program: Option<&Mutex<Links>>) -> Result<(), Cause> {
         let interface = self.holder(nic);
-        let mut root = XdpRoot::open(&self.pins)?;
-        root.call(program)?;
+        let mut root = self.root(program)?;
         if self.mode == XdpMode::Generic {
             offloads::restore(&self.pins, interface, Offload::RxVlan);
             return root.attach(GENERIC, interface.index);

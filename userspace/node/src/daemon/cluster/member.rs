@@ -33,7 +33,8 @@ impl Cluster {
     /// Loads the data plane of a node that was in no cluster: one that loaded in part is taken
     /// away.
     pub(super) async fn fresh_dataplane(&self, record: &Record) -> anyhow::Result<Dataplane> {
-        let dataplane = Dataplane::load(self.options(record)).await;
+        let preload = self.0.preload.lock().await.take();
+        let dataplane = Dataplane::load_with(self.options(record), preload).await;
         if dataplane.is_err() {
             self.unload(record).await;
         }

@@ -34,6 +34,7 @@ use shoal_api::{
 };
 use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
+use shoal_dataplane::Preload;
 use shoal_images::Images;
 use shoal_manager::{Manager, Vault};
 use shoal_transport::Credentials;
@@ -79,6 +80,8 @@ struct Inner {
     running: tokio::sync::Mutex<Running>,
     /// The keys of a restored state that no manager runs on yet.
     restored: tokio::sync::Mutex<Option<Vault>>,
+    /// The programs for the next `init` or `join`, while the node is in no cluster.
+    preload: tokio::sync::Mutex<Option<Preload>>,
 }
 
 /// A membership as others see it.
@@ -169,6 +172,7 @@ impl Cluster {
             seen: Mutex::default(),
             running: tokio::sync::Mutex::default(),
             restored: tokio::sync::Mutex::default(),
+            preload: tokio::sync::Mutex::default(),
         };
         Self(Arc::new(inner))
     }
@@ -218,7 +222,10 @@ impl Cluster {
     /// # Errors
     /// The state is damaged, or the machine lacks what a member needs.
     pub async fn resume(&self) -> anyhow::Result<()> {
-        let Some(record) = self.0.state.load()? else { return Ok(()) };
+        let Some(record) = self.0.state.load()? else {
+            self.preload().await;
+            return Ok(());
+        };
         info!("resuming as {} {}", role(record.role).word(), record.node_id);
         match record.phase {
             Phase::Founding | Phase::Leaving => {
@@ -336,7 +343,12 @@ impl Cluster {
         *self.seen() = MembershipView::default();
         self.0.state.clear()?;
         self.0.gate.set(Behind::Nothing);
+        self.preload().await;
         Ok(())
+    }
+
+    async fn preload(&self) {
+        *self.0.preload.lock().await = Some(Preload::start(self.0.config.flows_max));
     }
 
     async fn unload(&self, record: &Record) {
