@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::{Either, select};
 
-use crate::End;
+use crate::end::End;
 
 static DIRECTORY: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| std::env::var_os("SHOAL_TEST_FAULTS").map(PathBuf::from));

@@ -6,6 +6,7 @@
 //! Tasks and forwarding outlive that. What serves one call, one connection or one task is no such
 //! loop: its fault stays with it.
 
+mod end;
 #[cfg(debug_assertions)]
 mod fault;
 mod watchdog;
@@ -16,20 +17,12 @@ use std::sync::LazyLock;
 
 use futures::FutureExt as _;
 use tokio::sync::watch;
-
 pub use watchdog::Watchdog;
+
+pub use self::end::End;
 
 /// Why this process cannot go on; the first reason stays.
 static FAILURE: LazyLock<watch::Sender<Option<String>>> = LazyLock::new(watch::Sender::default);
-
-/// How a supervised loop ended.
-#[derive(Debug)]
-pub enum End {
-    /// It was told to, or what it worked for is over.
-    Told,
-    /// It cannot go on, for this reason.
-    Failed(String),
-}
 
 /// Runs a loop that is to live as long as the daemon. One that is aborted was told to end.
 ///

@@ -18,15 +18,18 @@ pub mod fuzzing;
 mod leader;
 mod manager;
 mod observation;
+mod open_state;
 #[doc(hidden)]
 pub mod parts;
 mod platform;
+mod raft_runtime;
 mod rpc;
 mod storage;
 
 pub use config::{Config, Timings};
 pub use error::ManagerError;
 pub use founding::{Founding, NewCluster};
-pub use manager::{Manager, has_state};
+pub use manager::Manager;
+pub use open_state::has_state;
 pub use rpc::status::LEADER;
 pub use storage::vault::{Vault, VaultError, is_locked as vault_is_locked};

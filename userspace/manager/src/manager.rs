@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -23,9 +22,8 @@ use shoal_api::{
 use shoal_control::{ClockCorrection, Store, cluster_time};
 use shoal_identity::{BackupKey, Recovery};
 use shoal_loops::{Watchdog, supervise};
-use tokio::runtime::Runtime;
 use tokio::sync::{Semaphore, mpsc, oneshot};
-use tokio::task::{AbortHandle, JoinHandle};
+use tokio::task::AbortHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -47,15 +45,16 @@ use crate::consensus::types::{Peer, SnapshotMeta, TypeConfig};
 use crate::error::ManagerError;
 use crate::founding::Founding;
 use crate::leader::{Clocks, LastHeard, Leadership, Mailbox, Reply};
+use crate::open_state::{NO_STATE, open_log, open_machine};
 use crate::platform::Env;
+use crate::raft_runtime::CLOSE_TIMEOUT;
+use crate::raft_runtime::RaftRuntime;
 use crate::rpc::{self, Shared};
 use crate::storage::compaction;
 use crate::storage::force;
-use crate::storage::identity::{self, LOG, explain};
+use crate::storage::identity::{self, LOG};
 use crate::storage::key_rotation::KeyRotation;
-use crate::storage::log_store::{self, LogStore, OpenError};
-use crate::storage::snapshot;
-use crate::storage::vault::Vault;
+use crate::storage::log_store;
 
 /// Raft id of the manager that founds a cluster.
 const FOUNDER: u64 = 1;
@@ -63,20 +62,9 @@ const FOUNDER: u64 = 1;
 const INIT_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leaving leader waits for another to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the log's writer may take to end: one flush, unless the disk is full.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-const NO_STATE: &str = "this manager has not received the cluster's state yet";
 /// How long a step of the leader's loop may last: ten times as long as it takes to schedule a
 /// million tasks on 10,000 nodes.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_secs(120);
-/// Raft's threads: one flows over to the other while it writes.
-const THREADS: usize = 2;
-
-/// Whether a directory holds a manager's state, to be restarted.
-#[must_use]
-pub fn has_state(state_dir: &Path) -> bool {
-    !matches!(identity::load(state_dir), Ok(None))
-}
 
 /// One member of the managers' Raft group. Dropped, it stops at once, as if it had been killed.
 pub struct Manager {
@@ -244,7 +232,7 @@ impl Manager {
             clocks: clocks.clone(),
             credentials: credentials.clone(),
             book: book.clone(),
-            line: rpc::to_leader::Line::default(),
+            line: rpc::Line::default(),
             logs: Arc::default(),
             proxy: Arc::default(),
             samples: Arc::default(),
@@ -531,75 +519,4 @@ fn now(machine: &mut StateMachine) -> BoxFuture<'_, (SnapshotMeta, Store)> {
 fn generation() -> u64 {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX)
-}
-
-/// A process that was just killed may hold the log a moment longer.
-async fn open_log(path: &Path, vault: &Vault, owner: &Identity) -> Result<LogStore, ManagerError> {
-    const TRIES: u32 = 20;
-    for _ in 1..TRIES {
-        match LogStore::open(path, vault, owner) {
-            Err(OpenError::Locked) => tokio::time::sleep(Duration::from_millis(100)).await,
-            other => return other.map_err(|e| explain(e, path)),
-        }
-    }
-    LogStore::open(path, vault, owner).map_err(|e| explain(e, path))
-}
-
-/// The state machine must hold all that the log does not hold any more.
-fn open_machine(
-    directory: &Path,
-    vault: &Vault,
-    view: &Arc<View>,
-    log: &LogStore,
-) -> Result<StateMachine, ManagerError> {
-    let path = directory.join(snapshot::FILE);
-    let opened = StateMachine::open(directory.into(), vault.clone(), view.clone());
-    let machine = opened.map_err(|e| snapshot::explain(e, &path))?;
-    match (log.purged(), machine.applied()) {
-        (Some(_), None) => Err(ManagerError::Lost { path }),
-        (Some(purged), Some(applied)) if applied < purged => {
-            let reason = format!("it is at index {applied}, but the log begins after {purged}");
-            Err(ManagerError::Damaged { path, reason })
-        }
-        _ => Ok(machine),
-    }
-}
-
-/// Raft's own threads. A runtime must not be dropped where tasks run, so it is ended in the
-/// background.
-struct RaftRuntime(Mutex<Option<Runtime>>);
-
-impl RaftRuntime {
-    fn new() -> io::Result<Self> {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(THREADS)
-            .thread_name("raft")
-            .enable_all()
-            .build()?;
-        Ok(Self(Mutex::new(Some(runtime))))
-    }
-
-    fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
-    where
-        F: Future<Output: Send + 'static> + Send + 'static,
-    {
-        let runtime = self.0.lock();
-        runtime.as_ref().expect("tasks are spawned while the manager starts").spawn(task)
-    }
-
-    async fn shutdown(&self) {
-        let runtime = self.0.lock().take();
-        if let Some(runtime) = runtime {
-            let end = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(CLOSE_TIMEOUT));
-            drop(end.await);
-        }
-    }
-}
-
-impl Drop for RaftRuntime {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.get_mut().take() {
-            runtime.shutdown_background();
-        }
-    }
 }

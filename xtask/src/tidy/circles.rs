@@ -1,4 +1,5 @@
-//! Files import each other in a circle only within one module.
+//! No files of the product import each other in a circle. In tests and `xtask`, only files of one
+//! module may.
 //!
 //! A path is followed as the compiler does it: through modules and what they hand on by `use`, to
 //! the file that defines the name. What only tests need does not count.
@@ -14,8 +15,6 @@ struct Module {
     is_group: bool,
     /// What others may take from here though it is defined elsewhere: name and path.
     brought: BTreeMap<String, Vec<String>>,
-    /// Those of the paths that are for others alone.
-    handed_on: BTreeSet<Vec<String>>,
     /// Absolute paths.
     named: BTreeSet<Vec<String>>,
 }
@@ -35,7 +34,9 @@ pub(super) fn check(files: &[File]) -> Vec<String> {
         let module = read(file, &at);
         crates.entry(directory).or_default().insert(at, module);
     }
-    crates.values().flat_map(circles).collect()
+    let is_product =
+        |directory: &str| !["tests", "xtask"].iter().any(|it| directory.starts_with(it));
+    crates.iter().flat_map(|(directory, modules)| circles(modules, is_product(directory))).collect()
 }
 
 /// The module that a file is; `None` for tests and for programs of their own.
@@ -54,40 +55,43 @@ fn module_of(path: &str) -> Option<Vec<String>> {
 
 fn read(file: &File, at: &[String]) -> Module {
     // Tests stand last in a file.
-    let code = file.text.split("#[cfg(test)]\nmod ").next().unwrap_or_default();
+    let code = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = code.lines().map(|line| line.split("//").next().unwrap_or_default());
     let code = lines.collect::<Vec<_>>().join("\n");
     let mut module = Module {
         file: file.path.clone(),
         is_group: code.lines().all(|line| line.is_empty() || line.contains(" mod ")),
         brought: BTreeMap::new(),
-        handed_on: BTreeSet::new(),
         named: BTreeSet::new(),
     };
-    for statement in code.split(';') {
-        let Some((before, tree)) = statement.rsplit_once("use ") else { continue };
-        let is_handed_on = before.trim_end().ends_with("pub") || before.trim_end().ends_with(')');
+    let (uses, rest): (Vec<_>, Vec<_>) = code.split(';').partition(|it| use_tree(it).is_some());
+    let rest = rest
+        .into_iter()
+        .filter(|it| !it.split_whitespace().rev().nth(1).is_some_and(|it| it == "mod"));
+    let is_in_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let paths = rest.flat_map(|it| it.split(|c| !is_in_path(c))).map(|it| it.trim_end_matches(':'));
+    let paths: BTreeSet<Vec<_>> =
+        paths.map(|it| it.split("::").map(str::to_owned).collect()).collect();
+    for (is_public, tree) in uses.into_iter().filter_map(use_tree) {
         for (name, path) in leaves(tree) {
             let path = absolute(&path, at);
-            if is_handed_on {
-                module.handed_on.insert(path.clone());
+            // A re-export is no use of its own.
+            if !is_public || paths.iter().any(|it| it[0] == name) {
+                module.named.insert(path.clone());
             }
-            module.brought.insert(name, path.clone());
-            module.named.insert(path);
+            module.brought.insert(name, path);
         }
     }
     // Paths that are written out where they are needed.
-    for start in ["crate::", "super::"] {
-        for (from, _) in code.match_indices(start) {
-            let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
-            let path = code[from..].split(|c| !is_path(c)).next().unwrap_or_default();
-            let path: Vec<_> = path.split("::").map(str::to_owned).collect();
-            if path.last().is_some_and(|name| !name.is_empty()) {
-                module.named.insert(absolute(&path, at));
-            }
-        }
-    }
+    module.named.extend(paths.iter().filter(|it| it.len() > 1).map(|it| absolute(it, at)));
     module
+}
+
+/// If a statement is a `use`, returns whether it is public, and its tree.
+fn use_tree(statement: &str) -> Option<(bool, &str)> {
+    let (before, tree) = statement.rsplit_once("use ")?;
+    let before = before.rsplit('\n').next().unwrap_or_default().trim();
+    (before.is_empty() || before.starts_with("pub")).then_some((!before.is_empty(), tree))
 }
 
 /// The names that a `use` brings, each with its path.
@@ -159,26 +163,20 @@ fn definer(path: &[String], modules: &Modules, depth: usize) -> Option<Vec<Strin
     }
 }
 
-fn circles(modules: &Modules) -> Vec<String> {
+fn circles(modules: &Modules, is_product: bool) -> Vec<String> {
     let arrows: BTreeMap<_, BTreeSet<_>> = modules
         .iter()
         .map(|(at, module)| {
-            // Handing on is no use of one's own, and what is found in the module itself is its own.
-            let used = module.named.iter().filter(|path| !module.handed_on.contains(*path));
-            let used = used.filter_map(|path| definer(path, modules, 0));
-            // A module stands for its parts, which it calls by names that no `use` brings. The root
-            // only lists them.
-            let parts = modules
-                .keys()
-                .filter(|to| !at.is_empty() && to.split_last().is_some_and(|it| it.1 == at));
-            (at, used.filter(|to| to != at).chain(parts.cloned()).collect())
+            let used = module.named.iter().filter_map(|path| definer(path, modules, 0));
+            (at, used.filter(|to| to != at).collect())
         })
         .collect();
     let reached: BTreeMap<_, _> = arrows.keys().map(|at| (*at, reached(at, &arrows))).collect();
     // A directory that only groups modules is none itself.
     let unit = |path: &[String]| {
         let is_group = path.get(..1).and_then(|top| modules.get(top)).is_some_and(|it| it.is_group);
-        Vec::from_iter(path.iter().take(1 + usize::from(is_group)).cloned())
+        let depth = if is_product { path.len() } else { 1 + usize::from(is_group) };
+        Vec::from_iter(path.iter().take(depth).cloned())
     };
     let mut problems = BTreeSet::new();
     for (&at, from_here) in &reached {
@@ -244,13 +242,22 @@ mod tests {
     }
 
     #[test]
-    fn a_circle_within_a_module_and_one_of_tests_are_none() {
-        let circle = [
-            ("one/mod.rs", "mod part;\nuse part::Part;"),
-            ("one/part.rs", "use super::One;"),
-            ("two.rs", "use crate::one::One;"),
-        ];
-        assert_eq!(with(&circle), [""; 0]);
+    fn a_circle_within_a_module_is_a_problem_and_a_re_export_is_none() {
+        let part = ("one/part.rs", "use super::One;");
+        for uses in
+            ["use part::Part;", "fn f() { part::run() }", "pub use part::Part;\nstruct One(Part);"]
+        {
+            assert_eq!(
+                with(&[("one/mod.rs", &format!("mod part;\n{uses}")), part]).len(),
+                1,
+                "{uses}"
+            );
+        }
+        assert_eq!(with(&[("one/mod.rs", "mod part;\npub use part::part;"), part]), [""; 0]);
+    }
+
+    #[test]
+    fn what_only_tests_import_makes_no_circle() {
         let of_tests =
             "use crate::two::Two;\n#[cfg(test)]\nmod tests {\n    use crate::three::Three;\n}";
         assert_eq!(

@@ -21,8 +21,8 @@ pub struct Slot(pub u64);
 
 impl Slot {
     pub(super) const FLAG_SHIFT: u32 = 57;
-    /// Flag: a flow of the slot may have a [pin](crate::search::pins). Only programs set it, so a new
-    /// ring begins without.
+    /// Flag: a flow of the slot may have a [pin](crate::search::pins). Only programs set it, so a
+    /// new ring begins without.
     pub const PINNED: u64 = 1 << Self::FLAG_SHIFT;
     /// Flag: the slot has changed its owner lately, so a flow may have begun at another task.
     pub const MOVED: u64 = Self::PINNED << 1;

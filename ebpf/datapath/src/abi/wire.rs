@@ -53,7 +53,7 @@ pub const L3_MAC: Mac = [0x02, 0, 0, 0, 0, 3];
 pub const INNER_SOURCE: u8 = 0x02;
 /// Mark: another task may have the packet's flow. [`Delivery`](super::Delivery) says what follows.
 pub const MAY_BE_ELSEWHERE: u8 = 1;
-/// Mark: a search has relayed the packet. Overlay networks need it, because their VNI cannot say so.
+/// Mark: a search has relayed the packet. The VNI of an overlay network cannot say so.
 pub const RELAYED: u8 = 2;
 /// Inner source MAC of a packet that has no previous owners.
 pub const NO_PREVIOUS_OWNERS: Mac = [INNER_SOURCE, 0, 0, 0, 0, 0];

@@ -8,8 +8,8 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, Endpoint, HAS_BOUND, Request, Stage, TAG_OFFER, VNI_INGRESS,
-        VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RELAY, VNI_RETURN,
+        Caller, Config, Counter, Endpoint, HAS_BOUND, MAY_BE_ELSEWHERE, Mac, RELAYED, Request,
+        Stage, TAG_OFFER, VNI_INGRESS, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RELAY, VNI_RETURN,
     },
     handover::{Decision, conclude, leave_to, or_drop, weight},
     hooks::fast_path::{deliver_request, send_response},
@@ -118,8 +118,7 @@ pub(crate) fn request_to_task<F: Family, P: Skb, T: Tables>(
 ) -> Decision {
     let [(mac_start, mac_end), _] = macs_in_words(packet).ok_or(Reason::MeshMalformed)?;
     let [_, source] = macs(packet).ok_or(Reason::MeshMalformed)?;
-    let source = InnerSource::from_mac(&source);
-    let (service, target_port, is_relayed) = if vni == 0 {
+    let (service, target_port) = if vni == 0 {
         // Without its frontend the task's port is not known: the flow ends with the publication. A
         // frontend with a backend of its own answers at its own node alone.
         let index = frontend_index(ip.protocol, ip.destination_port);
@@ -131,13 +130,25 @@ pub(crate) fn request_to_task<F: Family, P: Skb, T: Tables>(
         if frontend.service == 0 || frontend.backend != 0 {
             return Err(Reason::MeshNotPublished);
         }
-        (frontend.service, frontend.target_port, is_relayed)
+        (frontend.service, frontend.target_port)
     } else {
         match tables.peer(&F::peer(ip.destination, vni)) {
-            Some(peer) if peer.ring != 0 => (peer.ring, ip.destination_port, source.is_relayed),
+            Some(peer) if peer.ring != 0 => (peer.ring, ip.destination_port),
             Some(_) => return Err(Reason::MeshNoEndpoint),
             None => return Err(Reason::MeshNoPeer),
         }
+    };
+    let decode = |mac: &Mac| {
+        let source = InnerSource::from_mac(mac);
+        let is_relayed = is_relayed || vni != 0 && source.is_relayed;
+        (InnerSource { is_relayed, ..source }.delivery(), source.ingress_marks)
+    };
+    // Most requests have no mark, and then the backends in their MAC need not be decoded.
+    let (delivery, marks) = if source[1] & (MAY_BE_ELSEWHERE | RELAYED) == 0 {
+        decode(&[source[0], 0, 0, 0, 0, 0])
+    } else {
+        core::hint::cold_path();
+        decode(&source)
     };
     let request = Request {
         mac_start,
@@ -147,8 +158,8 @@ pub(crate) fn request_to_task<F: Family, P: Skb, T: Tables>(
         target_port,
         ingress,
         caller: Caller::Mesh,
-        delivery: InnerSource { is_relayed, ..source }.delivery(),
-        marks: source.ingress_marks,
+        delivery,
+        marks,
         pad: 0,
     };
     deliver_request(packet, ip, &request, config, tables, add)

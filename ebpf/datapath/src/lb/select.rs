@@ -2,8 +2,8 @@
 //!
 //! Every node holds the same ring and the hash leaves the node out, so the answer does not depend
 //! on where the client's packet came in. Only a service that prefers nearby tasks has another ring,
-//! for the addresses that no other node serves. The only state is the [pins](crate::search::pins) of flows
-//! that are not at the ring's task.
+//! for the addresses that no other node serves. The only state is the [pins](crate::search::pins)
+//! of flows that are not at the ring's task.
 
 use crate::{
     abi::{

@@ -68,7 +68,7 @@ pub trait LbTables: NodeTables + ScreeningTables {
         (links.next_node != 0).then_some(links)
     }
 
-    /// [`steer`](crate::search::pins::steer) in these tables: the kernel has it as a function of its
-    /// own.
+    /// [`steer`](crate::search::pins::steer) in these tables: the kernel has it as a function of
+    /// its own.
     fn steer(&self, slot: Slot, flow: (u64, u16), packet: Steered) -> Slot;
 }

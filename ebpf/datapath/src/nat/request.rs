@@ -33,7 +33,7 @@ impl Request {
         Segment { marks: self.marks, node: self.ingress, ..client_segment(packet, ip, tables) }
     }
 
-    /// Marks its segment as [`PROVISIONAL`] if that is a SYN which another task may have got before.
+    /// Marks its segment as [`PROVISIONAL`] if that is a SYN which another task may have seen.
     #[inline(always)]
     pub(crate) const fn marked(&self, segment: Segment) -> Segment {
         // A branch here would double the verifier's work on the rest of the program.

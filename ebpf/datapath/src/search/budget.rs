@@ -2,7 +2,8 @@
 //!
 //! Only a search that finds nothing costs budget, so the limit bounds what stray packets and new
 //! flows cause, and not how many connections can move. A budget is one timestamp, as in
-//! [`rate_limit`](crate::lb::rate_limit). A query costs by its length, because it carries the packet.
+//! [`rate_limit`](crate::lb::rate_limit). A query costs by its length, because it carries the
+//! packet.
 //!
 //! Each service has its own budgets. For connections and clients, all services together have twice
 //! as much as one.

@@ -1,4 +1,5 @@
-//! The stage of a [search](crate::search) at a backend node: it reports a miss or responds to a query.
+//! The stage of a [search](crate::search) at a backend node: it reports a miss or responds to a
+//! query.
 
 use crate::{
     Skb, Tables, Verdict,

@@ -12,4 +12,4 @@ pub(crate) mod slow_path;
 pub(crate) mod source_check;
 mod tables;
 
-pub use tables::TunnelTables;
+pub use tables::{Macs, TunnelTables};

@@ -12,6 +12,7 @@ use crate::{
     abi::{Address, Config, NEXT_HOPS_MAX, NextHop},
     hash::{halves, last},
     tunnel::TunnelTables,
+    tunnel::tables::Macs,
     wire::bytes::put,
     wire::ip::{Family, V6, mapped},
     wire::layout::eth,
@@ -23,9 +24,6 @@ pub const LIFETIME_MS: u32 = 200;
 /// How long `ROUTE_CLASSES` is trusted after the second before [`Config::managed_at`]. Only the
 /// daemon learns of new routes.
 pub const CLASSES_LEASE_MS: u32 = 10_000;
-
-/// The first twelve bytes of a frame, in words.
-pub type Macs = [u32; 3];
 
 /// What a next hop depends on.
 #[derive(Clone, Copy, Debug)]

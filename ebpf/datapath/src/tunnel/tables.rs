@@ -4,9 +4,11 @@ use crate::{
     abi::{Address, NextHop, Node},
     bypass::BypassTables,
     node::NodeTables,
-    tunnel::next_hop::Macs,
     word::Word,
 };
+
+/// The first twelve bytes of a frame, in words.
+pub type Macs = [u32; 3];
 
 /// Senders, and the state of the tunnel.
 pub trait TunnelTables: NodeTables + BypassTables {

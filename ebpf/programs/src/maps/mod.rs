@@ -12,6 +12,7 @@ mod flow_storage;
 mod flows;
 mod global_functions;
 mod inner;
+mod lb;
 mod runs;
 mod screening;
 mod search;
@@ -29,14 +30,9 @@ use shoal_datapath::{
         ADDRESSES_MAX, Address, AddressLink, BACKENDS_MAX, BACKENDS_PAGE, BIG_RING_SIZE, Backend,
         CachedEndpoint, Config, Counter, Counters, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey,
         FRONTENDS_MAX, Frontend, NODES_MAX, Node, Peer, PeerKey, RING_SIZE, RINGS_MAX, Rejection,
-        Request, Ring, SERVICES_MAX, SERVICES_PAGE, Slot, UPLINKS_MAX, Uplink,
+        Request, Ring, SERVICES_MAX, SERVICES_PAGE, UPLINKS_MAX, Uplink,
     },
     handover::StageTables,
-    hash::{big_slot, slot},
-    lb::{
-        LbTables, Steered,
-        screening::{Arrival, Miss},
-    },
     node::{Clock, NodeTables, TaskTables},
     wire::bytes::mac_number,
 };
@@ -182,46 +178,6 @@ impl Clock for Maps {
     #[inline(always)]
     fn now(&self) -> u32 {
         (clock::coarse_ms() / 1_000) as u32
-    }
-}
-
-impl LbTables for Maps {
-    #[inline(always)]
-    fn frontend(&self, index: u32) -> Option<&Frontend> {
-        FRONTENDS.get(index)
-    }
-
-    #[inline(always)]
-    fn screen(&self, arrival: &Arrival) -> Result<Frontend, Miss> {
-        screening::screen(arrival)
-    }
-
-    #[inline(always)]
-    fn frontend_on(&self, _: Frontend, index: u32, address: &Address) -> Frontend {
-        screening::on_address(index, address)
-    }
-
-    #[inline(always)]
-    fn slot(&self, key: u32, hash: u32) -> Option<Slot> {
-        if let Some(map) = RINGS.get(key) {
-            // SAFETY: it has only numbers.
-            let ring: &Ring<RING_SIZE> = unsafe { map.get(&0_u32) }?;
-            return ring.slots.get(slot(hash, RING_SIZE)).copied();
-        }
-        // SAFETY: as above.
-        let ring: &Ring<BIG_RING_SIZE> = unsafe { BIG_RINGS.get(key)?.get(&0_u32) }?;
-        ring.slots.get(big_slot(hash)).copied()
-    }
-
-    #[inline(always)]
-    fn backend(&self, number: u32) -> Option<&Backend> {
-        // SAFETY: it has only numbers.
-        unsafe { BACKENDS.get(number / BACKENDS_PAGE)?.get(&(number % BACKENDS_PAGE)) }
-    }
-
-    #[inline(always)]
-    fn steer(&self, slot: Slot, (key, service): (u64, u16), packet: Steered) -> Slot {
-        Slot(search::steer_flow(slot.0, key, service, packet as u32))
     }
 }
 

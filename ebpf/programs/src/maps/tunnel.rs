@@ -12,7 +12,7 @@ use shoal_datapath::{
         ROUTE_CLASSES_ENTRIES, RouteClasses, SLOW_PATHS_MAX, node_hint,
     },
     respond::RespondTables,
-    tunnel::{TunnelTables, ip_id::take_ids, next_hop::Macs},
+    tunnel::{Macs, TunnelTables, ip_id::take_ids},
     word::Word,
 };
 

@@ -2,7 +2,7 @@
 
 use shoal_datapath::{Action, abi::Address, wire::ip::unmapped};
 
-use super::{Skb, TEST};
+use super::context::{Skb, TEST};
 use crate::notes;
 
 /// Words of the control block. What `ingress_tc` took out of a tunnel has VNI, remote address and

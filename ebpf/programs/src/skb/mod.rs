@@ -5,13 +5,14 @@
 //! control block, and what was decided is noted there besides being done. As the daemon loads the
 //! programs, the verifier removes those branches.
 
+mod context;
 mod control_block;
 mod route_lookup;
 mod socket_lookup;
 mod tunnel_key;
 
 use aya_ebpf::{
-    EbpfContext as _, Global,
+    EbpfContext as _,
     bindings::{
         __sk_buff, BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_DECAP_L3_IPV6,
         BPF_F_ADJ_ROOM_ENCAP_L2_ETH, BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6,
@@ -35,6 +36,7 @@ use shoal_datapath::{
     wire::{layout::eth, packet::ethertype},
 };
 
+pub use self::context::{Skb, TEST};
 use self::{control_block::note, route_lookup::ask_routes};
 use crate::{
     notes,
@@ -42,12 +44,6 @@ use crate::{
     routes,
     routes::{route_to, route_to_node},
 };
-
-/// One when the test bed has loaded the programs. Any other value means "no"; this one occurs
-/// nowhere else, because the compiler lets equal constants share their memory, and whoever looked
-/// up a map's key 0 by reference would then look up what the loader wrote here.
-#[unsafe(no_mangle)]
-pub static TEST: Global<u32> = Global::new(0x6e6f_7465);
 
 /// Bytes of a TCP header without options.
 const TCP: u32 = 20;
@@ -76,11 +72,6 @@ const PACKET_OTHERHOST: u32 = 3;
 
 /// Bytes that `bpf_skb_change_proto` adds or removes: what IPv6's header has more than IPv4's.
 const IPV6_MORE: i32 = 20;
-
-/// A packet in the kernel's stack.
-pub struct Skb {
-    pub ctx: TcContext,
-}
 
 impl Skb {
     /// Wraps the program's context and makes the headers readable.

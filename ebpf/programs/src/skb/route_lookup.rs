@@ -7,7 +7,7 @@ use shoal_datapath::{
     wire::layout::{IP, ipv4, ipv6},
 };
 
-use super::Skb;
+use super::context::Skb;
 use crate::routes::{FibLookup, address_link, has_other_routes};
 
 impl Skb {

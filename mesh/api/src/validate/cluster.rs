@@ -7,7 +7,9 @@ use std::ops::RangeInclusive;
 use ipnetwork::Ipv4Network;
 use prost::Message;
 
-use super::{Invalid, size};
+use super::common::size;
+use super::error::Invalid;
+use super::network::{LONGEST_PREFIX, SHORTEST_PREFIX};
 use crate::balancing::{self, InvalidBalancing};
 use crate::duration::NODE_CERT_EXPIRY_MIN;
 use crate::{
@@ -17,13 +19,6 @@ use crate::{
 
 /// A cluster has this name, as in Docker.
 pub const CLUSTER_NAME: &str = "default";
-
-/// Longest prefix of a subnet. A longer one leaves no room for tasks beside the gateway; Docker's
-/// limit.
-pub(super) const LONGEST_PREFIX: u32 = 29;
-/// Shortest prefix. Addresses are stored as offsets in their subnet, and no cluster has more tasks.
-pub(super) const SHORTEST_PREFIX: u32 = 8;
-
 /// Shortest heartbeat period. A node is down after three missed heartbeats, so with a shorter
 /// period a moment's load on the network or on the leader's disk would take every node down.
 const SHORTEST_HEARTBEAT_NS: u64 = 100_000_000;

@@ -4,8 +4,11 @@
 
 use prost::Message;
 
+use super::common::size;
+use super::error::Invalid;
+use super::error::InvalidFile;
 use super::mounts::{InvalidMount, plain};
-use super::{Invalid, container::InvalidContainer, size, task::InvalidTask};
+use super::{container::InvalidContainer, task::InvalidTask};
 use crate::{BindPropagation, ContainerSpec, FileKind, FileSpec, Mount};
 
 /// Longest name, in bytes.
@@ -14,72 +17,6 @@ const NAME_MAX: usize = 64;
 const TEMPLATE_DRIVER: &str = "golang";
 /// All permission bits, with set-user-ID and the like, which mean nothing for such a file.
 const MODE_MAX: u32 = 0o7777;
-
-/// Why a secret or a config, or a reference to one, is refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say what the fields are")]
-pub enum InvalidFile {
-    /// The name is missing.
-    #[error("name must be provided")]
-    NoName,
-    /// The name must be usable as a file name.
-    #[error(
-        "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character \
-         must be [a-zA-Z0-9]"
-    )]
-    Name,
-    /// The data is empty or too large.
-    #[error("{what} data must be larger than 0 and less than {bytes} bytes")]
-    Data {
-        /// `secret` or `config`.
-        what: &'static str,
-        /// It must be smaller than this.
-        bytes: usize,
-    },
-    /// No such template driver.
-    #[error("unrecognized template type {driver:?}: use golang")]
-    TemplateDriver { driver: String },
-    /// The reference does not name what it refers to.
-    #[error("malformed {what} reference")]
-    Reference {
-        /// `secret` or `config`.
-        what: &'static str,
-    },
-    /// The target is not a possible file.
-    #[error("malformed file {what} reference, invalid target file name provided")]
-    Target {
-        /// `secret` or `config`.
-        what: &'static str,
-    },
-    /// Not permission bits.
-    #[error("malformed file {what} reference, mode {mode:o} is not permission bits")]
-    Mode {
-        /// `secret` or `config`.
-        what: &'static str,
-        mode: u32,
-    },
-    /// Two files have the same target, or one is inside the other.
-    #[error("{what} references '{one}' and '{other}' have a conflicting target: '{target}'")]
-    Conflict {
-        /// `secret`, `config`, or both.
-        what: &'static str,
-        /// Name of the first.
-        one: String,
-        /// Name of the second.
-        other: String,
-        /// Target of the second.
-        target: String,
-    },
-    /// The file's target is in a mount, so the file would be written to the host and stay there.
-    #[error("{what} '{name}' cannot be in {target}: that mount is shared with the host")]
-    Shared {
-        /// `secret` or `config`.
-        what: &'static str,
-        name: String,
-        /// Target of the mount.
-        target: String,
-    },
-}
 
 /// Checks the spec of a secret or config.
 ///

@@ -3,18 +3,25 @@
 //! Source: `docker/cli`, cli/command/network/create.go, for the texts.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
 
 use ipnetwork::{Ipv4Network, Ipv6Network};
 use prost::Message;
 
-use super::cluster::{LONGEST_PREFIX, SHORTEST_PREFIX};
-use super::{Invalid, NAME_BYTES, name, size};
+use super::common::{name, size};
+use super::error::InvalidNetwork;
+use super::error::NETWORKS_MAX;
+use super::error::{Invalid, NAME_BYTES};
 use crate::{
     MTU_OPTION, NetworkAttachmentConfig, NetworkSpec, PortConfig, Predefined, PublishMode,
     ServiceSpec,
 };
 
+/// Longest prefix of a subnet. A longer one leaves no room for tasks beside the gateway; Docker's
+/// limit.
+pub(super) const LONGEST_PREFIX: u32 = 29;
+/// Shortest prefix. Addresses are stored as offsets in their subnet, and no cluster has more tasks.
+pub(super) const SHORTEST_PREFIX: u32 = 8;
 /// Longest prefix of an IPv6 subnet, since an IPv4 address must fit after it.
 const LONGEST_PREFIX6: u8 = 96;
 
@@ -22,112 +29,6 @@ const LONGEST_PREFIX6: u8 = 96;
 /// of IPv4 (RFC 791) or of IPv6 (RFC 8200), and the tunnel's headers of 50 bytes.
 const MTU_MIN: u16 = 68 + 50;
 const MTU6_MIN: u16 = 1_280 + 50;
-
-/// Networks that one service can be on.
-const NETWORKS_MAX: usize = 16;
-
-/// Why a network, or a service's reference to one, is refused.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say what the fields are")]
-pub enum InvalidNetwork {
-    /// Not an IPv4 network, or bits are set after the prefix.
-    #[error("ipam configuration: invalid subnet {subnet}")]
-    Subnet { subnet: String },
-    /// The subnet has no room for tasks, or is too large.
-    #[error("ipam configuration: invalid subnet {subnet}: the prefix must be /8 to /29")]
-    SubnetSize { subnet: String },
-    /// Loopback and multicast addresses cannot be used.
-    #[error(
-        "tasks cannot have the addresses of {subnet}: use a private range, such as 10.7.0.0/16"
-    )]
-    SubnetKind { subnet: Ipv4Network },
-    /// An IPv4 address does not fit after the prefix.
-    #[error("ipam configuration: invalid subnet {subnet}: an IPv6 prefix must be /96 or shorter")]
-    Subnet6Size { subnet: String },
-    /// Link-local, multicast and IPv4-mapped addresses cannot be used.
-    #[error(
-        "ipam configuration: invalid subnet {subnet}: an IPv6 subnet must be unique local \
-         (fc00::/7) or global (2000::/3)"
-    )]
-    Subnet6Kind { subnet: String },
-    /// The network has an IPv6 address but no IPv6.
-    #[error("ipam configuration: IPv6 has not been enabled for this network, but {text} is given")]
-    NotIpv6 { text: String },
-    /// The gateway's IPv6 address must end in its IPv4 address, like all others.
-    #[error(
-        "ipam configuration: invalid gateway {text}: on this network it is derived from {gateway} \
-         and must be {expected}"
-    )]
-    Gateway6 {
-        text: String,
-        /// The IPv4 gateway.
-        gateway: Ipv4Addr,
-        /// Its IPv6 address.
-        expected: Ipv6Addr,
-    },
-    /// Not an address, or not a network.
-    #[error("ipam configuration: invalid {what} {text}")]
-    Part {
-        /// `gateway`, `range`, `aux-address`.
-        what: &'static str,
-        text: String,
-    },
-    /// The address or range is not in the subnet.
-    #[error("ipam configuration: subnet {subnet} does not contain {what} {text}")]
-    Outside {
-        subnet: String,
-        /// `gateway`, `range`, `aux-address`.
-        what: &'static str,
-        text: String,
-    },
-    /// A gateway or range needs a subnet.
-    #[error("every ip-range or gateway must have a corresponding subnet")]
-    NoSubnet,
-    /// The ingress network has no VNI of its own that could say so.
-    #[error("the ingress network cannot be encrypted alone: use \"shoal update --encrypt all\"")]
-    EncryptedIngress,
-    /// Not a possible MTU.
-    #[error("invalid value of {MTU_OPTION}: {value}: use {least} to 65535")]
-    Mtu {
-        value: String,
-        /// The smallest possible MTU for the network's addresses.
-        least: u16,
-    },
-    /// A task has one address on each network, so a service cannot be on a network twice.
-    #[error("network {target} is specified more than once")]
-    Twice { target: String },
-    /// Each network's interface in a task is named by one character.
-    #[error("a service can be on at most {NETWORKS_MAX} networks")]
-    TooMany,
-    /// The network's name is missing.
-    #[error("a service's network must have a name")]
-    NoTarget,
-    /// The alias is too long, or not one word.
-    #[error("invalid network alias {alias:?}")]
-    Alias { alias: String },
-    /// Every node has a network of this name by itself.
-    #[error("operation is not permitted on predefined {name} network")]
-    Predefined { name: &'static str },
-    /// A task has a predefined network in place of others, and nobody looks up names there.
-    #[error("network {name} cannot be combined with other networks or have aliases")]
-    NotAlone { name: &'static str },
-    /// The task listens on its node's own ports, so there is nothing to lead clients to.
-    #[error(
-        "port {port} cannot be published with network host: the task listens on its node's own \
-         ports. Omit --publish, or reserve the port of the node with \
-         published={port},target={port},mode=host"
-    )]
-    HostPort {
-        /// The target port.
-        port: u32,
-    },
-    /// Nobody reaches the task.
-    #[error("port {port} cannot be published with network none")]
-    NoNetwork {
-        /// The target port.
-        port: u32,
-    },
-}
 
 /// Checks the parts of a network's spec that do not depend on other objects.
 ///

@@ -11,20 +11,10 @@ use std::time::Duration;
 use shoal_api::{Service, Task, TaskState, UpdateState, dirty};
 
 use super::restart;
+use super::service_pass::Track;
 use super::service_pass::{Entry, ServicePass};
 use super::slot_key::{SlotKey, SlotState};
 use super::task::is_wanted;
-
-/// The spec that a new task gets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Track {
-    /// The service's.
-    Present,
-    /// The stable one while the service has canaries or a paused update, else the service's.
-    Stable,
-    /// The one from before the running update.
-    Previous,
-}
 
 impl<K: SlotKey> ServicePass<'_, '_, K> {
     /// The track of a task's replacement.

@@ -5,8 +5,8 @@
 
 use shoal_api::{ServiceSpec, Task, UpdateState, dirty};
 
-use super::canaries::Track;
 use super::service_pass::ServicePass;
+use super::service_pass::Track;
 use super::slot_key::{SlotKey, SlotState};
 use super::task::is_wanted;
 use crate::writes::secrets;

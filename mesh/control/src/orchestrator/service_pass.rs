@@ -28,7 +28,6 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{Service, ServiceSpec, Task, TaskSpec, TaskState, UpdateOrder, dirty};
 
-use super::canaries::Track;
 use super::restart::{self, OLD_TASK_TIMEOUT};
 use super::service_slots::{Holder, Progress, ServiceSlots};
 use super::slot_key::{SlotKey, SlotState};
@@ -554,4 +553,15 @@ fn has_no_node(task: &Task) -> bool {
 /// When a task was made; now, if in this very step.
 pub(crate) fn created(task: &Task, now: Timestamp) -> Timestamp {
     task.meta.as_ref().map_or(now, |meta| Timestamp(meta.created_at_ns))
+}
+
+/// The spec that a new task gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Track {
+    /// The service's.
+    Present,
+    /// The stable one while the service has canaries or a paused update, else the service's.
+    Stable,
+    /// The one from before the running update.
+    Previous,
 }

@@ -25,8 +25,8 @@ use shoal_api::{
     UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, constraint, dirty,
 };
 
-use super::canaries::Track;
 use super::restart::ended_by_itself;
+use super::service_pass::Track;
 use super::service_pass::{Entry, ServicePass};
 use super::service_slots::MISFIT;
 use super::slot_key::{SlotKey, SlotState};

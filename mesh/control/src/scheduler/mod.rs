@@ -22,6 +22,7 @@
 mod benchmark;
 mod failures;
 mod filters;
+mod group;
 mod hash;
 mod node_set;
 mod pace;
@@ -35,15 +36,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash as _, Hasher as _};
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use shoal_api::time::Timestamp;
-use shoal_api::{Exclusion, SchedulerFilter as Filter, Task, TaskState, TaskStatus};
+use shoal_api::{SchedulerFilter as Filter, Task, TaskState};
 
 pub use self::benchmark::schedule_alone;
-use self::failures::SpecKey;
 use self::filters::Needs;
-use self::hash::{Map, Mix};
+use self::group::{Group, GroupKey, group_of, status, tell};
+use self::hash::Map;
 use self::node_set::{NodeInfo, NodeSet};
 use self::pace::Pace;
 use self::plan::Plan;
@@ -56,18 +56,6 @@ use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::role::{Role, StepContext};
 use crate::store::Store;
-
-/// Waiting tasks that may be told of a new reason per second. If a large group fits nowhere while
-/// nodes come and go, its reason changes all the time, and telling every task would fill all
-/// batches.
-const TOLD_PER_SECOND: u64 = 1_000;
-/// A reason's details, such as free memory, change with other services' tasks. A group's are
-/// refreshed at most once in this interval, and within the cluster's [`Pace`].
-const DETAILS_INTERVAL: Duration = Duration::from_secs(5);
-
-/// A group: its spec version, and a digest of the host ports, since these may change while tasks
-/// with the old ones wait.
-type GroupKey = (SpecKey, u64);
 
 /// The scheduler's nodes, and the tasks that wait for one.
 #[derive(Debug, Default)]
@@ -95,34 +83,6 @@ pub(crate) struct Scheduler {
     #[cfg(feature = "planted-faults")]
     ignores_volumes: bool,
     pace: Pace,
-}
-
-/// Waiting tasks with the same needs.
-#[derive(Debug)]
-struct Group {
-    needs: Needs,
-    /// Number of waiting tasks that have a node already.
-    bound: usize,
-    /// The other waiting tasks, by slot.
-    waiting: BTreeSet<(u64, Id)>,
-    /// Those of them that are in this step's batch already, so that changing them needs no room.
-    fresh: BTreeSet<(u64, Id)>,
-    /// `None` while no task waits for a node.
-    plan: Option<Plan>,
-    /// Why the tasks wait, as they were told.
-    reason: Reason,
-    /// Position in the node set's log that the reason describes; `None` if it is for other needs.
-    described: Option<u64>,
-    /// Tasks that may not know the reason yet.
-    untold: BTreeSet<(u64, Id)>,
-    /// Until then the tasks are not told of another reason.
-    quiet_until: Timestamp,
-    /// Until then they are not told of other details of the same reason.
-    details_until: Timestamp,
-    /// Its turn to refresh the details, once it has asked for one.
-    details_turn: Option<Timestamp>,
-    /// Nothing can be done before something changes.
-    idle: bool,
 }
 
 impl Role for Scheduler {
@@ -428,129 +388,6 @@ impl Scheduler {
     }
 }
 
-impl Group {
-    fn new(needs: Needs) -> Self {
-        Self {
-            needs,
-            bound: 0,
-            waiting: BTreeSet::new(),
-            fresh: BTreeSet::new(),
-            plan: None,
-            reason: Reason::default(),
-            described: None,
-            untold: BTreeSet::new(),
-            quiet_until: Timestamp(0),
-            details_until: Timestamp(0),
-            details_turn: None,
-            idle: false,
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.bound == 0 && self.waiting.is_empty()
-    }
-
-    /// Whether the group has something to do, or has not read the node set's log up to `position`,
-    /// its end.
-    fn is_due(&self, position: u64) -> bool {
-        !self.idle || self.plan.as_ref().is_none_or(|plan| plan.read() != position)
-    }
-
-    fn add(&mut self, task: (u64, Id)) {
-        self.waiting.insert(task);
-        self.fresh.insert(task);
-        self.untold.insert(task);
-        self.idle = false;
-    }
-
-    fn take(&mut self, task: (u64, Id)) {
-        self.fresh.remove(&task);
-        self.untold.remove(&task);
-        self.waiting.remove(&task);
-    }
-
-    /// The next task to place: the first one or, if the batch is full, one that is in the batch
-    /// already.
-    fn next(&mut self, draft: &Draft<'_>) -> Option<(u64, Id)> {
-        if let Some(first) = self.waiting.first().filter(|(_, id)| draft.has_room_for(id)) {
-            return Some(*first);
-        }
-        while let Some(task) = self.fresh.pop_first() {
-            if self.waiting.contains(&task) && draft.has_room_for(&task.1) {
-                return Some(task);
-            }
-        }
-        None
-    }
-
-    /// Brings the reason up to date, or returns when that may be done. Until then, tasks that know
-    /// no reason yet are told the old one.
-    fn update_reason(
-        &mut self,
-        nodes: &NodeSet,
-        exclusions: Vec<Exclusion>,
-        pace: &mut Pace,
-        now: Timestamp,
-    ) -> Option<Timestamp> {
-        let is_same = self.described.is_some() && exclusions == self.reason.typed.exclusions;
-        if is_same && self.described == Some(nodes.position()) {
-            return None;
-        }
-        let due = if is_same { self.details_until } else { self.quiet_until };
-        if now < due {
-            return Some(due);
-        }
-        let read: u32 = exclusions.iter().map(|it| it.nodes).sum();
-        let tasks = u32::try_from(self.waiting.len()).unwrap_or(u32::MAX);
-        if is_same {
-            let turn = *self.details_turn.get_or_insert_with(|| pace.book(tasks, read, now));
-            if now < turn {
-                return Some(turn);
-            }
-        }
-        // Tasks without any reason do not wait for one.
-        if !pace.may_read(read) && self.described.is_some() {
-            return Some(now);
-        }
-        let reason = Reason::in_cluster(exclusions, &self.needs, nodes);
-        self.described = Some(nodes.position());
-        (self.details_until, self.details_turn) = (now + DETAILS_INTERVAL, None);
-        if reason != self.reason {
-            self.reason = reason;
-            self.untold.clone_from(&self.waiting);
-            // Reading a node costs at most what telling a task does.
-            let seconds = u64::from(read.max(tasks)) / TOLD_PER_SECOND;
-            self.quiet_until = now + Duration::from_secs(seconds);
-        }
-        None
-    }
-
-    /// Tells the tasks why they wait. Returns whether the batch was full before all knew.
-    fn tell(&mut self, draft: &mut Draft<'_>) -> bool {
-        while let Some(task) = self.untold.first().copied() {
-            if !draft.has_room_for(&task.1) {
-                break;
-            }
-            self.untold.remove(&task);
-            tell(draft, &task.1, &self.reason);
-        }
-        for task in std::mem::take(&mut self.fresh) {
-            if self.untold.contains(&task) && draft.has_room_for(&task.1) {
-                self.untold.remove(&task);
-                tell(draft, &task.1, &self.reason);
-            }
-        }
-        !self.untold.is_empty()
-    }
-}
-
-fn group_of(task: &Task) -> GroupKey {
-    let mut ports = Mix::default();
-    let host = task.ports.iter().filter(|port| port.is_host());
-    host.for_each(|port| port.hash(&mut ports));
-    ((Id::of(&task.service_id), task.spec_version), ports.finish())
-}
-
 /// Assigns a task to a node that fits. Returns `false` if the node has no free host port for it.
 ///
 /// * `left` - the node without what older tasks leave to this one.
@@ -588,30 +425,4 @@ fn assign(
     }
     nodes.see_task(id, draft.task(&id), draft.now());
     true
-}
-
-/// Tells a task why it waits, unless it knows.
-fn tell(draft: &mut Draft<'_>, id: &Id, reason: &Reason) {
-    let Some(task) = draft.task(id) else { return };
-    let known = task.status.as_ref().filter(|_| task.unschedulable() == Some(&reason.typed));
-    if known.is_some_and(|known| known.err == reason.err) {
-        return;
-    }
-    // New details do not restart the time for which the task has been pending.
-    let since = known.map_or_else(|| draft.now(), |known| Timestamp(known.timestamp_ns));
-    let status = status(since, TaskState::Pending, "pending task scheduling", reason.err.clone());
-    draft.edit_task(id, |task| {
-        task.status = Some(status);
-        task.unschedulable = Some(reason.typed.clone());
-    });
-}
-
-fn status(now: Timestamp, state: TaskState, message: &str, err: String) -> TaskStatus {
-    TaskStatus {
-        state: state.into(),
-        timestamp_ns: now.nanos(),
-        message: message.into(),
-        err,
-        ..TaskStatus::default()
-    }
 }

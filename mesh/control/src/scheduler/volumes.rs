@@ -9,8 +9,9 @@ use std::time::Duration;
 use shoal_api::time::Timestamp;
 use shoal_api::{Node, NodeAvailability, NodeState, SchedulerFilter as Filter};
 
+use super::group::{GroupKey, tell};
 use super::unschedulable::Reason;
-use super::{GroupKey, Scheduler, assign, tell};
+use super::{Scheduler, assign};
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
 use crate::orchestrator::age_key;

@@ -3,7 +3,7 @@
 
 use shoal_api::BackendState;
 
-use super::State;
+use super::state::State;
 use crate::ring::mix;
 
 impl State {

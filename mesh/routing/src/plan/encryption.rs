@@ -8,7 +8,8 @@ use shoal_api::encryption::is_public;
 use shoal_api::{RouteNode, RouteWireguard};
 use shoal_datapath::abi::{WIREGUARD_OVERHEAD, WIREGUARD_OVERHEAD_IPV6};
 
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
 use crate::encryption::{Device, Encryption, Node, Path, Peer};
 
 /// No node can lower the others' MTU further than this.

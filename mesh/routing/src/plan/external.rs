@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use shoal_api::balancing::{DEFAULT_WEIGHT, SLOW_START_STEPS};
 use shoal_api::{BackendState, Balancing};
 
-use super::State;
+use super::state::State;
 use crate::local_view::Condition;
 use crate::ring::{ExternalShare, Member, Policy, mix};
 

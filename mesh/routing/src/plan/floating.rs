@@ -5,7 +5,8 @@ use std::net::IpAddr;
 
 use shoal_api::{RouteAddress, RouteNode};
 
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
 use crate::floating::{Candidacy, FloatingIp, Pace};
 use crate::local_view::Reach;
 use crate::ring::mix;

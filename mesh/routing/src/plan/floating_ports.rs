@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use shoal_api::{BackendState, PortConfig, single_ports};
 use shoal_datapath::abi::BoundKey;
 
-use super::frontends::numbers;
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
+use super::tables::numbers;
 use crate::keys::{address_bytes, is_private};
 use crate::ring::Member;
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use shoal_api::{BackendNames, RouteBackend, RouteVirtualIp};
 use shoal_datapath::abi::{Peer, PeerKey};
 
-use super::{Plan, peer_key};
+use super::tables::{Plan, peer_key};
 
 /// For how long new connections are led to the service.
 const LED_FOR: Duration = Duration::from_mins(1);

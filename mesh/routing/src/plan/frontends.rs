@@ -3,14 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use shoal_api::{Affinity, BackendState, PortConfig, Protocol, RouteService, single_ports};
+use shoal_api::{Affinity, BackendState, RouteService, single_ports};
 use shoal_datapath::abi::{
     BOUND_MAX, BY_CLIENT_ADDRESS, BoundKey, Frontend, HAS_BOUND, HAS_LOCAL_RING, REFUSES_NEW,
 };
 
 use super::floating_ports::local_first;
-use super::{Assigned, Plan, Problem, Selection, State};
-use crate::keys::{address_bytes, frontend_key};
+use super::state::State;
+use super::tables::Plan;
+use super::tables::numbers;
+use super::{Assigned, Problem, Selection};
+use crate::keys::address_bytes;
 use crate::local_view::Condition;
 use crate::ring::{self, Member};
 
@@ -160,11 +163,4 @@ pub(super) fn mark_bound(plan: &mut Plan) {
     for key in plan.bound.keys() {
         plan.frontends.entry(key.index).or_insert(Frontend::ONLY_BOUND).flags |= HAS_BOUND;
     }
-}
-
-/// A port's key among the frontends, and its target port.
-pub(super) fn numbers(port: &PortConfig) -> Option<(u32, u16)> {
-    let number = |port: u32| u16::try_from(port).ok().filter(|port| *port != 0);
-    let key = frontend_key(Protocol::try_from(port.protocol).ok()?, number(port.published_port)?);
-    Some((key, number(port.target_port)?))
 }

@@ -6,7 +6,8 @@ use shoal_api::Protocol;
 use shoal_api::duration::SHUTDOWN_DELAY;
 use shoal_datapath::abi::{Frontend, HEALTH_ENDPOINT, REFUSES_NEW};
 
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
 use crate::keys::frontend_key;
 use crate::local_view::Unhealthy;
 

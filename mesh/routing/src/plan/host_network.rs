@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use shoal_api::{Task, TaskSpec, TaskState, single_ports};
 use shoal_datapath::abi::{Frontend, HAS_BOUND};
 
-use super::frontends::numbers;
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
+use super::tables::numbers;
 
 impl State {
     /// This node's tasks that hold ports on the host network, by id.

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_datapath::abi::Links;
 
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
 use crate::ring;
 
 /// A node looks at so many of its tasks in about the time that a query takes to get there.

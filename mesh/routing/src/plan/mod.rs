@@ -18,33 +18,31 @@
 //! On overlay networks, a service's virtual IP has a ring, and a task's address names the
 //! task. For a while after a task has ended, its address leads to the ring.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem::take;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::{
-    AssignmentChange, Assignments, AssignmentsType, BackendState, DenyList, EncryptionPhase,
-    RouteAddress, RouteBackend, RouteNetwork, RouteNode, RouteService, RouteVirtualIp, Task,
+    AssignmentChange, Assignments, AssignmentsType, BackendState, EncryptionPhase, RouteBackend,
+    RouteNode, RouteService, RouteVirtualIp,
     assignment_change::Item,
     limits::{MOST_BACKENDS, MOST_BOUND_PORTS, MOST_NODES, MOST_RINGS},
     validate::ALLOW_FROM_MAX,
 };
 use shoal_datapath::abi::{
-    ALLOWED_MAX, Address, BACKENDS_MAX, BOUND_MAX, Backend, BoundKey, Frontend, Limit, Links,
-    NODES_MAX, Peer, PeerKey, REFUSES_NEW, SERVICES_MAX, Slot, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
-    ring_key,
+    ALLOWED_MAX, Address, BACKENDS_MAX, BOUND_MAX, Backend, NODES_MAX, Peer, PeerKey, REFUSES_NEW,
+    SERVICES_MAX, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, ring_key,
 };
 
 use crate::directory::Directory;
-use crate::encryption::Encryption;
-use crate::floating::Floating;
-use crate::keys::{address_bytes, parse_mac};
-use crate::local_view::{LocalView, Reach, Unhealthy};
+use crate::keys::parse_mac;
+use crate::local_view::{LocalView, Reach};
 use crate::names::Names;
 use crate::ring::Member;
 
+mod cached_ring;
+mod denied;
 mod digest;
 mod encryption;
 mod external;
@@ -60,12 +58,19 @@ mod problem;
 mod rings;
 mod saved;
 mod screening;
+mod state;
+mod tables;
 
-use former::Former;
+pub use cached_ring::SEARCHED_FOR;
+use cached_ring::{Ring, Selection};
+pub use denied::{Denied, Prefix};
 pub use problem::Problem;
-pub use rings::SEARCHED_FOR;
-use rings::{Assigned, Ring, Selection};
-pub use screening::{Denied, Prefix};
+use rings::Assigned;
+
+pub use self::state::State;
+pub use self::tables::Plan;
+pub(crate) use self::tables::is_same;
+use self::tables::{address_of, assigned, parse_address, peer_key};
 
 const _: () = assert!(
     MOST_NODES < NODES_MAX && MOST_RINGS < SERVICES_MAX && MOST_BACKENDS < BACKENDS_MAX,
@@ -77,41 +82,6 @@ const _: () = assert!(
     "one service's networks never leave another's without room"
 );
 
-/// The tables of one node, except for interfaces and next hops, which only the node itself knows.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
-    /// Raft index of the assignments. No table contains it.
-    pub index: u64,
-    /// This node's number. 0 until the managers have chosen one.
-    pub node: u16,
-    /// By [`frontend_key`](crate::keys::frontend_key).
-    pub frontends: BTreeMap<u32, Frontend>,
-    /// The frontends of ports that are published on one address.
-    pub bound: BTreeMap<BoundKey, Frontend>,
-    /// Clients that may use restricted services: each entry is a network, with the number of bits
-    /// that must match.
-    pub allowed: BTreeSet<Prefix>,
-    /// Clients that a service or the cluster denies.
-    pub denied: Denied,
-    /// Rate limits by service number.
-    pub limits: BTreeMap<u16, Limit>,
-    /// By [`ring_key`]. Shared, because most rings stay the same
-    /// from plan to plan.
-    pub rings: BTreeMap<u32, Arc<Vec<Slot>>>,
-    /// By backend number.
-    pub backends: BTreeMap<u32, Backend>,
-    /// Data-path address by node number.
-    pub nodes: BTreeMap<u16, Address>,
-    /// What the addresses of overlay networks stand for.
-    pub peers: BTreeMap<PeerKey, Peer>,
-    /// Floating IPs. No [step](crate::Step) writes them: they follow the host's links, too.
-    pub floating: Floating,
-    /// WireGuard. No step writes that either.
-    pub encryption: Arc<Encryption>,
-    /// Whether bulk flows may [bypass the tunnel](crate::bypass). Nor does a step write that.
-    pub tunnel_bypass: bool,
-}
-
 /// Changes are missing, so the node must open a new session and get the complete set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("assignments apply to index {applies_to}, but this node is at index {held}")]
@@ -120,74 +90,6 @@ pub struct Gap {
     pub held: u64,
     /// Index to which the changes apply.
     pub applies_to: u64,
-}
-
-/// The node's assignments, by number.
-#[derive(Debug, Default)]
-pub struct State {
-    index: u64,
-    /// Index of the last assignments that changed a route.
-    routes_index: u64,
-    nodes: BTreeMap<u32, RouteNode>,
-    networks: BTreeMap<u32, RouteNetwork>,
-    services: BTreeMap<u32, RouteService>,
-    backends: BTreeMap<u32, RouteBackend>,
-    virtual_ips: BTreeMap<u32, RouteVirtualIp>,
-    host_network_tasks: BTreeMap<String, Task>,
-    addresses: Vec<RouteAddress>,
-    encryption: Option<shoal_api::Encryption>,
-    /// The last complete set had no `encryption`, so it is that of an earlier one.
-    keeps_encryption: bool,
-    /// The shards of the cluster's deny list, and the same as entries.
-    deny_lists: BTreeMap<u32, DenyList>,
-    denied: Denied,
-    names: Names,
-    former: Former,
-    /// The last plan's rings.
-    rings: BTreeMap<u32, Ring>,
-    /// The last plan's backends, which the numbers in its rings refer to.
-    named: BTreeMap<u32, Backend>,
-    problems: Vec<Problem>,
-    local_view: LocalView,
-    /// The nodes that the last plan took for silent or down.
-    silent: BTreeSet<u16>,
-    /// By service id.
-    local_budgets: BTreeMap<String, u32>,
-    /// Why the last plan has no health endpoint.
-    unhealthy: Option<Unhealthy>,
-}
-
-fn parse_address(text: &str) -> Option<Address> {
-    let address: IpAddr = text.parse().ok()?;
-    let usable = !address.is_unspecified() && !address.is_multicast();
-    usable.then(|| address_bytes(address))
-}
-
-/// A backend's address in the tables: its IPv6 address, which ends in the IPv4 address, or only the
-/// IPv4 address if the backend has no IPv6.
-fn address_of(backend: &RouteBackend) -> Option<Address> {
-    let address = parse_address(&backend.address)?;
-    if backend.address6.is_empty() {
-        return Some(address);
-    }
-    parse_address(&backend.address6).filter(|beside| beside[12..] == address[12..])
-}
-
-/// Where `PEERS` has a backend on an overlay network. Only by the IPv4 address, because IPv6
-/// addresses end in it and are looked up by this part.
-fn peer_key(backend: &RouteBackend) -> Option<PeerKey> {
-    let vni = Some(backend.vni).filter(|vni| *vni != 0)?;
-    Some(PeerKey { address: parse_address(&backend.address)?, vni, pad: 0 })
-}
-
-/// Whether both are the same task.
-pub(crate) fn is_same(one: &Backend, other: &Backend) -> bool {
-    assigned(one) == assigned(other)
-}
-
-/// A backend without what the node decides by itself.
-fn assigned(backend: &Backend) -> Backend {
-    Backend { affinity: 0, links: Links::default(), ..*backend }
 }
 
 impl State {

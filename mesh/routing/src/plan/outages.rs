@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use shoal_api::{BackendState, RouteBackend};
 use shoal_datapath::abi::Peer;
 
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
 use crate::local_view::{Condition, LocalView, Reach};
 
 pub(super) fn is_down(backend: &RouteBackend) -> bool {

@@ -8,7 +8,8 @@ use shoal_datapath::abi::{
     Backend, Frontend, HAS_LOCAL_RING, LEFT_TO_HOST, Peer, PeerKey, REFUSES_NEW,
 };
 
-use super::{Plan, State};
+use super::state::State;
+use super::tables::Plan;
 
 impl State {
     /// The complete set of routes. It has no secret or config, and of tasks only their ports on the

@@ -1,77 +1,13 @@
 //! Who may use published ports, and how often: allow lists, deny lists and rate limits.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv6Addr;
-use std::sync::Arc;
-
-use ipnetwork::IpNetwork;
 use shoal_api::validate::client_network;
-use shoal_api::{DenyList, RouteService, deny_list};
-use shoal_datapath::abi::{Client, DENIES, LIMITED, Limit, RESTRICTED};
+use shoal_api::{RouteService, deny_list};
+use shoal_datapath::abi::{DENIES, LIMITED, Limit, RESTRICTED};
 
-use super::{Plan, Problem, State};
-use crate::keys::address_bytes;
-
-/// An entry of a trie: the clients that match in so many bits.
-pub type Prefix = (u32, Client);
-
-/// The entries of `DENIED`, in groups: the cluster's shards, and `SERVICES`. Shared, because a
-/// ban changes one group of a long list. None is empty.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Denied(BTreeMap<u32, Arc<BTreeSet<Prefix>>>);
-
-/// The group of all services' own entries.
-const SERVICES: u32 = 256;
-
-impl Denied {
-    /// Adds an entry.
-    pub fn insert(&mut self, prefix: Prefix) {
-        Arc::make_mut(self.0.entry(group(prefix)).or_default()).insert(prefix);
-    }
-
-    /// Removes an entry.
-    pub fn remove(&mut self, prefix: Prefix) {
-        Arc::make_mut(self.0.entry(group(prefix)).or_default()).remove(&prefix);
-        self.0.retain(|_, group| !group.is_empty());
-    }
-
-    /// The entries that `other` lacks.
-    #[must_use]
-    pub fn without(&self, other: &Self) -> Vec<Prefix> {
-        let mut lacking = Vec::new();
-        for (number, own) in &self.0 {
-            match other.0.get(number) {
-                Some(other) if Arc::ptr_eq(own, other) => {}
-                Some(other) => lacking.extend(own.difference(other)),
-                None => lacking.extend(own.iter()),
-            }
-        }
-        lacking
-    }
-
-    /// Replaces a shard of the cluster's list.
-    pub(super) fn put_shard(&mut self, list: &DenyList) {
-        let group: BTreeSet<Prefix> = list.networks().map(|network| prefix(0, network)).collect();
-        match group.is_empty() {
-            true => self.0.remove(&list.shard),
-            false => self.0.insert(list.shard, Arc::new(group)),
-        };
-    }
-}
-
-fn group((bits, client): Prefix) -> u32 {
-    let ip = Ipv6Addr::from(client.address);
-    let (ip, all) = if client.family == 4 { (ip.to_canonical(), 32) } else { (ip.into(), 128) };
-    let length = (bits + all).checked_sub(Client::BITS).and_then(|it| u8::try_from(it).ok());
-    let network = length.and_then(|length| IpNetwork::new(ip, length).ok());
-    network.filter(|_| client.service == 0).map_or(SERVICES, |it| deny_list::shard(it).into())
-}
-
-fn prefix(service: u16, network: IpNetwork) -> Prefix {
-    let (family, all) = if network.is_ipv4() { (4, 32) } else { (6, 128) };
-    let client = Client { service, family, address: address_bytes(network.ip()) };
-    (Client::BITS - all + u32::from(network.prefix()), client)
-}
+use super::Problem;
+use super::denied::prefix;
+use super::state::State;
+use super::tables::Plan;
 
 impl State {
     pub(super) fn plan_screening(&mut self, plan: &mut Plan, number: u16, service: &RouteService) {

@@ -36,9 +36,7 @@ pub use hash::mix;
 pub use policy::Policy;
 use policy::Rules;
 
-/// Maximum number of places in a small ring. Up to here, the shares of the places differ by less
-/// than 0.5 %. Most services never have more replicas, so few cross the limit.
-pub const SMALL_PLACES: usize = 16;
+pub use self::shares::SMALL_PLACES;
 
 /// A backend in a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

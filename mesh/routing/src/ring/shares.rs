@@ -9,8 +9,11 @@ use std::collections::VecDeque;
 
 use shoal_datapath::abi::{PARTS, RING_SIZE};
 
-use super::SMALL_PLACES;
 use super::maglev::Permutation;
+
+/// Maximum number of places in a small ring. Up to here, the shares of the places differ by less
+/// than 0.5 %. Most services never have more replicas, so few cross the limit.
+pub const SMALL_PLACES: usize = 16;
 
 /// Returns the owner of each slot, as an index of the place. With more than [`SMALL_PLACES`], slots
 /// are divided into parts, and each part has an owner. The places' shares differ by one at most.

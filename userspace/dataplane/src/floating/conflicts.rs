@@ -9,8 +9,8 @@ use shoal_routing::floating::frames::Message;
 use shoal_routing::floating::{Announce, ConflictCheck, Floating, FloatingState};
 use tracing::debug;
 
-use super::STAGGER;
 use super::host::{HostView, Link};
+use super::shared::STAGGER;
 use super::socket::{Heard, Sockets};
 
 #[derive(Default)]

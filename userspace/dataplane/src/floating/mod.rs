@@ -7,41 +7,23 @@ mod announcer;
 mod conflicts;
 mod host;
 mod replies;
+mod shared;
 mod socket;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use shoal_loops::supervise;
 use shoal_routing::Plan;
-use shoal_routing::floating::Floating;
 use shoal_routing::lower::FloatingReport;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use self::announcer::Announcer;
 pub(crate) use self::host::{HostView, remove_all, remove_ceded};
+use self::shared::{Status, Wanted};
 use crate::bpf_maps::tables::Settings;
-
-/// Between the first probes for two IPs, which would otherwise be one burst of ARP packets.
-const STAGGER: Duration = Duration::from_millis(350);
-
-/// What the last plan says.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Wanted {
-    /// This node's number.
-    node: u16,
-    floating: Floating,
-}
-
-/// What the announcer has to tell.
-#[derive(Debug, Default)]
-struct Status {
-    reports: Vec<FloatingReport>,
-    trouble: Option<String>,
-}
 
 /// The announcer's task, which ends with this. The IPs that it holds stay.
 pub(crate) struct FloatingIps {

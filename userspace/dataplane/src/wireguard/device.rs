@@ -7,11 +7,11 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use parking_lot::Mutex;
+use shoal_datapath::abi::programs::DECRYPTED_TC;
 use shoal_routing::encryption::Device;
 use tracing::{debug, info};
 
-use super::driver::{Change, Held};
-use super::{attach, link_name};
+use super::config::{Change, Held};
 use crate::attach::links::Links;
 use crate::error::Error;
 use crate::host::net::{Interface, Net, failed};
@@ -99,4 +99,13 @@ fn check_port(port: u16) -> Result<(), Error> {
         true => Err(Error::WireguardPort { port }),
         false => Ok(()),
     }
+}
+
+pub(super) fn attach(links: &Mutex<Links>, slot: u32, device: &Interface) -> Result<bool, Error> {
+    links.lock().attach_tc(DECRYPTED_TC, &link_name(slot), device)
+}
+
+/// Name of a device's pinned link, without the interface's index.
+pub(super) fn link_name(slot: u32) -> String {
+    format!("wireguard{slot}-tc")
 }

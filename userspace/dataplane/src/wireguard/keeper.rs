@@ -19,8 +19,8 @@ use tracing::{info, warn};
 
 use super::device::{Host, alias};
 use super::peers::Peers;
+use super::shared::{Found, Shared, Wanted};
 use super::tap::Tap;
-use super::{Found, Shared, Wanted};
 use crate::attach::links::Links;
 use crate::attach::uplinks::Uplinks;
 use crate::error::Error;

@@ -14,7 +14,7 @@ use netlink_packet_wireguard::{
 use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP};
 use rtnetlink::sys::{Socket, SocketAddr, protocols::NETLINK_GENERIC};
 
-use super::driver::{Change, Held, KEEPALIVE, NewPeer};
+use super::config::{Change, Held, KEEPALIVE, NewPeer};
 use crate::host::netlink::exchange;
 
 /// Peers in one message, whose list may have 64 KiB.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use shoal_routing::encryption::{Device, Echo, Key, Peer, PeerState, WireguardPeer};
 
-use super::driver::{Change, Held, HeldPeer, NewPeer};
+use super::config::{Change, Held, HeldPeer, NewPeer};
 use super::tap::address;
 
 /// By node number. Times are from any beginning.

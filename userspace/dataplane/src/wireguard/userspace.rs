@@ -20,7 +20,7 @@ use shoal_routing::encryption::Key;
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 use zeroize::Zeroizing;
 
-use super::driver::{Change, Held, HeldPeer, KEEPALIVE};
+use super::config::{Change, Held, HeldPeer, KEEPALIVE};
 
 const PROGRAM: &str = "wireguard-go";
 /// Where it puts its socket, whatever it is told.

@@ -6,19 +6,21 @@
 //!
 //! Source: pax(1), "pax Interchange Format"; GNU tar, "Basic Tar Format".
 
+mod error;
 mod sparse;
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom};
 
+pub(crate) use sparse::Part;
 use tar::{EntryType, Header};
 
-pub(crate) use sparse::Part;
+pub use self::error::ArchiveError;
+use self::error::NOTE_MAX;
+pub(crate) use self::error::read;
 
 /// Size of a header, and what everything is padded to.
 const BLOCK: u64 = 512;
-/// Most that one entry may say of the next one; as in Go's reader.
-const NOTE_MAX: u64 = 1 << 20;
 /// Entries that may say something of the next one; there are four kinds of them.
 const NOTES_MAX: usize = 16;
 /// Most that may follow the end: writers fill up to a multiple of their tape's blocks.
@@ -27,23 +29,6 @@ const TRAILER_MAX: u64 = 1 << 20;
 pub(crate) const ATTRIBUTE: &str = "SCHILY.xattr.";
 /// The same of what is said of a file with holes.
 const SPARSE: &str = "GNU.sparse.";
-
-/// Why an archive cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum ArchiveError {
-    /// It ends in the middle.
-    #[error("it is truncated")]
-    Truncated,
-    /// A header is none.
-    #[error("it is not a tar archive, or a corrupt one")]
-    Damaged,
-    /// What is said of an entry is too long.
-    #[error("an entry's name or attributes are longer than {NOTE_MAX} bytes")]
-    Note,
-    /// The reader below failed.
-    #[error(transparent)]
-    Read(io::Error),
-}
 
 /// What an entry is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -354,13 +339,6 @@ fn until_zero(mut text: Vec<u8>) -> Vec<u8> {
         text.truncate(end);
     }
     text
-}
-
-pub(crate) fn read(error: io::Error) -> ArchiveError {
-    match error.kind() {
-        io::ErrorKind::UnexpectedEof => ArchiveError::Truncated,
-        _ => ArchiveError::Read(error),
-    }
 }
 
 #[cfg(test)]

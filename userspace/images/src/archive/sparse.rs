@@ -9,7 +9,7 @@ use std::io::Read;
 
 use tar::{GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::{ArchiveError, NOTE_MAX};
+use super::error::{ArchiveError, NOTE_MAX};
 
 /// Most blocks that a map may fill: as much as an entry may say of the next one.
 const BLOCKS_MAX: u64 = NOTE_MAX / 512;

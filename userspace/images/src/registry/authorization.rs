@@ -10,8 +10,9 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 
+use super::Login;
 use super::endpoints::Endpoint;
-use super::{COMPLAINT_MAX, Login, RegistryError, head, innermost, is_busy, wait};
+use super::response::{COMPLAINT_MAX, RegistryError, head, innermost, is_busy, wait};
 
 /// Who asks for what.
 pub(super) struct Question<'a> {

@@ -5,7 +5,8 @@ use reqwest::header::AUTHORIZATION;
 
 use super::authorization::Question;
 use super::endpoints::Endpoint;
-use super::{Login, Registries, RegistryError, innermost};
+use super::response::{RegistryError, innermost};
+use super::{Login, Registries};
 
 pub(crate) async fn check_login(
     registry: &str,

@@ -13,7 +13,8 @@ use reqwest::Client;
 use shoal_api::text;
 
 use super::insecure::Insecure;
-use super::{RegistryError, innermost, trust};
+use super::response::{RegistryError, innermost};
+use super::trust;
 
 /// How long a connection may take to be made.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

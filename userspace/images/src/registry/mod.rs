@@ -5,10 +5,8 @@
 //!
 //! Source: OCI distribution-spec, `spec.md`.
 
-use std::time::{Duration, SystemTime};
-
 use parking_lot::Mutex;
-use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue, RANGE, RETRY_AFTER};
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue, RANGE};
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 use shoal_api::Reference;
@@ -21,39 +19,21 @@ mod check;
 mod endpoints;
 mod insecure;
 mod login;
+mod response;
 mod trust;
 
 pub(crate) use self::check::check_login;
 use self::endpoints::Endpoint;
 pub(crate) use self::endpoints::Registries;
 pub use self::login::Login;
+pub(crate) use self::response::RegistryError;
+use self::response::{COMPLAINT_MAX, head, innermost, is_busy, wait};
 
 /// What we can read, best first.
 const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
                          application/vnd.docker.distribution.manifest.list.v2+json, \
                          application/vnd.oci.image.manifest.v1+json, \
                          application/vnd.docker.distribution.manifest.v2+json";
-/// Most that is read of what a registry says instead of an answer.
-const COMPLAINT_MAX: u64 = 64 << 10;
-
-/// Why a registry does not give what it is asked for.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum RegistryError {
-    /// It said no.
-    #[error("{0}")]
-    Refused(String),
-    /// It answered that it will do so later.
-    #[error("{reason}")]
-    Busy {
-        /// What it said.
-        reason: String,
-        /// When it wants to be asked again.
-        wait: Option<Duration>,
-    },
-    /// It did not answer, or not to the end.
-    #[error("{0}")]
-    Away(String),
-}
 
 /// A repository that answered.
 pub(crate) struct Repository {
@@ -261,40 +241,6 @@ struct Complaints {
 struct Complaint {
     code: String,
     message: String,
-}
-
-/// Whether a server will do later what it does not do now (RFC 6585, section 4; RFC 9110).
-fn is_busy(status: StatusCode) -> bool {
-    let passes = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
-    status.is_server_error() || passes.contains(&status)
-}
-
-/// When a server wants to be asked again (RFC 9110, section 10.2.3).
-fn wait(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get(RETRY_AFTER)?.to_str().ok()?;
-    let date = || httpdate::parse_http_date(text).ok()?.duration_since(SystemTime::now()).ok();
-    text.parse().ok().map(Duration::from_secs).or_else(date)
-}
-
-/// An answer's first bytes, and whether these are all.
-async fn head(answer: &mut Response, most: u64) -> Result<(Vec<u8>, bool), String> {
-    let mut bytes = Vec::new();
-    while let Some(piece) = answer.chunk().await.map_err(|error| innermost(&error))? {
-        bytes.extend_from_slice(&piece);
-        if u64::try_from(bytes.len()).is_ok_and(|length| length > most) {
-            return Ok((bytes, false));
-        }
-    }
-    Ok((bytes, true))
-}
-
-/// The cause of all causes: what is around it repeats the address.
-fn innermost(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    cause.to_string()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::io;
 
-use super::Store;
+use super::layout::Store;
 use crate::digest::Digest;
 use crate::names;
 

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, Uid};
 
-use super::{LAYERS, Store};
+use super::layout::{LAYERS, Store};
 use crate::digest::Digest;
 use crate::inside::open_inside;
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use shoal_api::Reference;
 
-use super::Store;
+use super::layout::Store;
 use crate::config::{ImageConfig, RunConfig};
 use crate::digest::Digest;
 use crate::error::ImageError;

@@ -14,7 +14,7 @@
 //! so neither a crash nor a full disk leaves anything else. What no name and no task uses is
 //! removed by [`Store::sweep`].
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -24,8 +24,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedRwLockReadGuard, RwLock};
+use tokio::sync::OwnedRwLockReadGuard;
 
+pub use self::known::{Known, Ready, Removed};
 use crate::archive::Archive;
 use crate::budget::Budget;
 use crate::config::ImageConfig;
@@ -35,33 +36,13 @@ use crate::names::Names;
 use crate::removal::remove_tree;
 use crate::tree;
 
-pub use self::known::{Known, Ready, Removed};
-
 mod gc;
 mod implied;
 mod known;
+mod layout;
 
-const NAMES: &str = "names.json";
-const BLOBS: &str = "blobs";
-const LAYERS: &str = "layers";
-const HELD: &str = "held";
-const NEW: &str = "new";
-/// In a layer's directory: its files.
-const FILES: &str = "files";
-/// In a layer's directory: how many bytes they have.
-const SIZE: &str = "size";
-
-/// The directory, and what is known of it.
-#[derive(Debug)]
-pub(crate) struct Store {
-    dir: PathBuf,
-    names: Mutex<Names>,
-    /// Layers of the images in use, so that a sweep does not read all configurations again.
-    layers: Mutex<HashMap<Digest, Vec<Digest>>>,
-    /// Held for reading by whoever needs what has no name yet, for writing by the sweep.
-    using: Arc<RwLock<()>>,
-    next: AtomicU64,
-}
+pub(crate) use self::layout::Store;
+use self::layout::{BLOBS, FILES, HELD, LAYERS, NAMES, NEW, SIZE};
 
 /// A directory below `new`, removed when dropped.
 #[derive(Debug)]

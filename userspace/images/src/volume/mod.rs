@@ -4,18 +4,19 @@
 //! is the manifest, and, after the end marker, a block with the SHA-256 of all that precedes it.
 //! An archive with a manifest must have the digest. Any other must have its end marker.
 
+mod format;
 mod pack;
 #[cfg(test)]
 mod tests;
 mod walk;
 
-use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
 use tar::Header;
 
+use self::format::{BLOCK, MANIFEST, Manifest, portable};
+pub use self::format::{LABELS_MAX_BYTES, Labels};
 pub use self::pack::{Packed, pack};
 pub use self::walk::Survey;
 use crate::archive::{self, Archive, ArchiveError};
@@ -24,26 +25,7 @@ use crate::digest::Hashing;
 use crate::store::decompress;
 use crate::tree::{self, UnpackError};
 
-const BLOCK: usize = 512;
-/// Name of the global header with the manifest.
-const MANIFEST: &str = "pax_global_header.shoal-volume";
 const MANIFEST_MAX: u64 = 1 << 20;
-/// Prefixes of the labels that a runtime acts on, for example by pruning the volume.
-const RUNTIME_LABELS: [&str; 2] = ["com.docker.volume.", "shoal."];
-
-/// The limit for the keys and values of a volume's labels together. One message lists all volumes
-/// of a node.
-pub const LABELS_MAX_BYTES: usize = 4 << 10;
-
-/// A volume's labels.
-pub type Labels = BTreeMap<String, String>;
-
-#[derive(Default, Serialize, Deserialize)]
-struct Manifest {
-    labels: Labels,
-    /// Estimate of the space that the files need.
-    disk_bytes: u64,
-}
 
 /// Why an archive does not become a volume.
 #[derive(Debug, thiserror::Error)]
@@ -133,23 +115,6 @@ pub fn unpack(
         return Err(ImportError::Empty);
     }
     Ok(portable(labels))
-}
-
-/// The labels that pass from one volume to another. Beyond the limit the longest are left out,
-/// because no label must keep a backup from being restored.
-fn portable(labels: Labels) -> Labels {
-    let mut labels = Vec::from_iter(labels);
-    labels.retain(|(key, _)| !RUNTIME_LABELS.iter().any(|prefix| key.starts_with(prefix)));
-    labels.sort_by_key(|(key, value)| key.len() + value.len());
-    let (count, mut bytes) = (labels.len(), 0);
-    labels.retain(|(key, value)| {
-        bytes += key.len() + value.len();
-        bytes <= LABELS_MAX_BYTES
-    });
-    if labels.len() < count {
-        tracing::warn!(count = count - labels.len(), "left out a volume's labels beyond 4 KiB");
-    }
-    Labels::from_iter(labels)
 }
 
 /// The first bytes of an archive, and the manifest if they hold one.

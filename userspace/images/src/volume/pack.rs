@@ -18,8 +18,8 @@ use rustix::io::Errno;
 use sha2::{Digest as _, Sha256};
 use tar::{EntryType, Header};
 
+use super::format::{BLOCK, Labels, MANIFEST, Manifest, portable};
 use super::walk::{Found, Name, Survey, walk};
-use super::{BLOCK, Labels, MANIFEST, Manifest, portable};
 use crate::archive::{ATTRIBUTE, Part};
 use crate::digest::Digest;
 use crate::tree::volume::{ATTRIBUTE_MAX, keeps};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use super::BLOCK;
+use super::format::BLOCK;
 use crate::budget::ENTRY_BYTES;
 use crate::inside::open_inside;
 

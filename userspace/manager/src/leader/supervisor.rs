@@ -2,28 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::{Instant as _, ServerState};
-use parking_lot::Mutex;
-use shoal_api::JoinRequest;
 use shoal_api::time::Timestamp;
-use shoal_control::{Founding, Store};
+use shoal_control::Store;
 use shoal_loops::End;
 use tracing::{debug, warn};
 
-use super::clock::{Clock, Clocks};
-use super::{LastHeard, Leader, Mailbox, Reply, knows};
+use super::clock::Clock;
+use super::leadership::Leadership;
+use super::{Leader, knows};
 use crate::consensus::members;
-use crate::consensus::state_machine::Raft;
-use crate::consensus::state_machine::View;
-use crate::consensus::timing::AdaptiveTiming;
-use crate::consensus::types::{Real, Types};
+use crate::consensus::types::Types;
 use crate::observation::Observation;
-use crate::platform::{Env, Platform};
+use crate::platform::Platform;
 
 /// How long a leader goes on without a word of a quorum: longer than its lease, which a starved
 /// machine may miss for a moment, and shorter than the silence after which a node is down. It may
@@ -35,34 +30,6 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// A new leader gives the last one's node a second to open a session, however long the election
 /// took: both may have been restarted.
 const HEARD_AT_MOST: Duration = Duration::from_secs(2);
-
-/// What the supervisor of the loop needs.
-pub struct Leadership<P: Platform = Real> {
-    /// The Raft node.
-    pub raft: Raft<P>,
-    /// Clocks, timers and chance.
-    pub env: Env,
-    /// This manager's Raft id.
-    pub raft_id: u64,
-    /// The store.
-    pub view: Arc<View>,
-    /// Where commands are handed in.
-    pub mailbox: Mailbox,
-    /// The leader before.
-    pub last_heard: LastHeard,
-    /// What time the other managers have.
-    pub clocks: Clocks,
-    /// What the cluster starts from that this manager founds.
-    pub bootstrap: Option<Founding>,
-    /// This manager's node, when it goes on alone and the store does not say so yet.
-    pub forced: Option<JoinRequest>,
-    /// Who waits for the cluster to be founded.
-    pub founding: Mutex<Option<Reply>>,
-    /// How often an agent must send a heartbeat, where the cluster's spec says nothing.
-    pub agent_heartbeat: Duration,
-    /// How long the other managers are waited for.
-    pub timing: AdaptiveTiming,
-}
 
 impl<P: Platform> Leadership<P> {
     /// Runs the loop whenever this manager leads, until the Raft node stops.

@@ -26,8 +26,9 @@ use tonic::service::Routes;
 use tower::Service;
 use tower::layer::layer_fn;
 
+use super::caller;
 use super::quota::{Call, OpenCalls, Quota};
-use super::{Shared, caller};
+use super::shared::Shared;
 
 /// For how long a refusal waits for the rest of its request: curl is slow to notice an early one.
 const REFUSAL_DELAY: Duration = Duration::from_millis(50);

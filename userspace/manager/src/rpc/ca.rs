@@ -10,7 +10,8 @@ use shoal_api::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Shared, caller, status, to_leader};
+use super::shared::Shared;
+use super::{caller, status, to_leader};
 
 /// The service.
 pub struct CaRpc(pub Arc<Shared>);

@@ -10,16 +10,18 @@
 //! A removed node is refused in every class from the moment that this manager's store knows it, and
 //! a connection in every class but the first two from the moment that its certificate is not valid
 //! any more. A store that lags refuses nobody for what it does not know yet: the leader, whose
-//! store is complete, looks again at who writes ([`may_write`]), and a read looks again when it has
-//! caught up ([`still_manager`]).
+//! store is complete, looks again at who writes ([`may_write`](super::write_access::may_write)),
+//! and a read looks again when it has caught up ([`still_manager`]).
 
-use shoal_api::{Caller, Node, NodeRole, write};
+use shoal_api::{Caller, Node, NodeRole};
 use shoal_control::Store;
 use shoal_identity::Identity;
 use shoal_transport::{Peer, Stale};
 use tonic::{Extensions, Request, Status};
 
-use super::{Shared, status, to_leader};
+use super::shared::Shared;
+use super::write_access::{is_manager, was_removed};
+use super::{status, to_leader};
 
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,30 +203,6 @@ enum Claim {
     News,
 }
 
-/// Looks at the author of a write again, where the store is complete: at the leader. The manager
-/// that took the call may have lagged.
-///
-/// # Errors
-/// The author is no manager, or asks for a certificate of another node.
-pub fn may_write(store: &Store, caller: &Caller, kind: &write::Write) -> Result<(), Status> {
-    if store.cluster().is_none() {
-        // There is nothing yet, and control says so.
-        return Ok(());
-    }
-    match kind {
-        // Its token speaks for it.
-        write::Write::Join(_) => Ok(()),
-        write::Write::Renew(renew) if renew.node_id == caller.node_id => Ok(()),
-        write::Write::Renew(renew) => Err(status::another_node(&caller.node_id, &renew.node_id)),
-        _ if was_removed(store, &caller.node_id) => Err(status::removed(&caller.node_id)),
-        // For a container of its own.
-        write::Write::Attach(attach) if attach.node_id == caller.node_id => Ok(()),
-        write::Write::Attach(attach) => Err(status::another_node(&caller.node_id, &attach.node_id)),
-        _ if !is_manager(store, &caller.node_id) => Err(status::not_a_manager(&caller.node_id)),
-        _ => Ok(()),
-    }
-}
-
 /// Whether the connection of a long stream is still worth something; the machine's own socket
 /// always is.
 pub fn connection<T>(
@@ -336,14 +314,6 @@ fn allowed(store: &Store, identity: &Identity) -> Result<(), Status> {
         return Err(status::removed(&identity.node_id));
     }
     Ok(())
-}
-
-fn was_removed(store: &Store, node_id: &str) -> bool {
-    store.cluster().is_some_and(|cluster| cluster.removed_nodes.contains_key(node_id))
-}
-
-fn is_manager(store: &Store, node_id: &str) -> bool {
-    store.node(node_id).is_some_and(|node| node.manager.is_some())
 }
 
 fn holder(store: &Store, raft_id: u64) -> Option<&Node> {

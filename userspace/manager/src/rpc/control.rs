@@ -33,8 +33,9 @@ use shoal_control::{
 };
 use tonic::{Request, Response, Status};
 
+use super::shared::Shared;
 use super::watching::{self, Watch};
-use super::{Shared, caller, figures, find, status, to_leader};
+use super::{caller, figures, find, status, to_leader};
 
 /// The service.
 pub struct ControlRpc(pub Arc<Shared>);

@@ -19,7 +19,8 @@ use shoal_transport::Peer;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
-use super::{Shared, caller, figures, status, to_leader};
+use super::shared::Shared;
+use super::{caller, figures, status, to_leader};
 use crate::leader::{Command, Mailbox, SESSION_QUEUE};
 
 /// The service.

@@ -14,7 +14,7 @@ use shoal_control::{Heard, Samples, Store, scrape_targets, summarize};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-use super::Shared;
+use super::shared::Shared;
 use crate::consensus::members;
 use crate::leader::Command;
 use crate::platform::wall;

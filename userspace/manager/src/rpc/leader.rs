@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::serve::{self, Unserved};
-use super::{Shared, caller, figures, status, to_leader};
+use super::shared::Shared;
+use super::{caller, figures, status, to_leader};
 use crate::leader::Command;
 
 /// `Leader`.

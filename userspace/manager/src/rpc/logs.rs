@@ -20,8 +20,9 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::shared::Shared;
 use super::to_leader::{BrokerRoute, broker_route};
-use super::{Shared, caller, quota, status};
+use super::{caller, quota, status};
 use crate::brokers::listeners::Wanted;
 use crate::brokers::log_broker::{self, Listening};
 

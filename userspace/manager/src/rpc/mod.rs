@@ -13,9 +13,11 @@ mod proxy;
 mod quota;
 pub mod raft;
 mod serve;
+mod shared;
 pub mod status;
 pub mod to_leader;
 mod watching;
+mod write_access;
 
 use std::sync::Arc;
 
@@ -29,78 +31,18 @@ use shoal_api::proxy_broker_server::ProxyBrokerServer;
 use shoal_api::proxy_server::ProxyServer;
 use shoal_api::raft_server::RaftServer;
 use shoal_api::{Caller, IssuedCertificate, NodeRole, Write, WriteResult, write};
-use shoal_control::{Claim, Samples};
-use shoal_transport::Credentials;
-use tokio::sync::{Mutex, Semaphore, watch};
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 
-use crate::brokers::log_broker::LogBroker;
-use crate::brokers::proxy_broker::ProxyBroker;
-use crate::consensus::address_book::AddressBook;
-use crate::consensus::links::Links;
+pub use self::shared::{Line, Shared};
+pub use self::to_leader::leader_addr;
 use crate::consensus::network::MAX_MESSAGE;
-use crate::consensus::state_machine::Raft;
-use crate::consensus::state_machine::View;
-use crate::consensus::timing::AdaptiveTiming;
-use crate::leader::{Clocks, LastHeard, Mailbox};
 
 /// Longest request for a certificate: a few kilobytes are usual, and anybody may send one.
 const MAX_JOIN: usize = 64 << 10;
 /// Longest message of a node in a proxy connection: twice the data that an agent puts into one.
 const MAX_PROXY_PIECE: usize = 128 << 10;
-
-/// What the services share.
-pub struct Shared {
-    pub raft: Raft,
-    pub raft_id: u64,
-    pub node_id: String,
-    pub view: Arc<View>,
-    /// Why the disk refuses writes.
-    pub disk: watch::Receiver<Option<String>>,
-    pub mailbox: Mailbox,
-    pub last_heard: LastHeard,
-    /// What time the managers have.
-    pub clocks: Clocks,
-    /// This node's certificate.
-    pub credentials: Credentials,
-    /// Where the managers are.
-    pub book: Arc<AddressBook>,
-    /// To the leader.
-    pub line: to_leader::Line,
-    /// Brings tasks' output to users, while this manager leads.
-    pub logs: Arc<LogBroker>,
-    /// Joins users with the nodes that they want to speak to, while this manager leads.
-    pub proxy: Arc<ProxyBroker>,
-    /// What the nodes measure, while this manager leads.
-    pub samples: Arc<Mutex<Samples>>,
-    /// Snapshots that may be taken in at once.
-    pub snapshots: Semaphore,
-    /// To the other managers.
-    pub links: Links,
-    /// How long they are waited for.
-    pub timing: AdaptiveTiming,
-}
-
-impl Shared {
-    /// Whether this manager leads or was just led by another than this Raft member: its store then
-    /// has all that happened but for the last moment.
-    fn has_leader_beside(&self, raft_id: u64) -> bool {
-        self.mailbox.is_open()
-            || self.last_heard.another_within(raft_id, self.timing.current().lease)
-    }
-
-    /// Node id of a Raft member.
-    fn node_of(&self, raft_id: u64) -> Option<String> {
-        self.view.store().holder(&Claim::RaftId(raft_id)).map(str::to_owned)
-    }
-}
-
-/// `host:port` of the leader, as far as this manager knows.
-pub fn leader_addr(shared: &Shared) -> Option<String> {
-    to_leader::leader(shared).map(|(_, addr)| addr)
-}
 
 /// A write of this manager in its own name.
 pub async fn write(shared: &Shared, kind: write::Write) -> Result<WriteResult, Status> {

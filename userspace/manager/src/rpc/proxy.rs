@@ -15,8 +15,9 @@ use shoal_api::{Caller, ListenToUsersRequest, ProxyConnection, ProxyPiece};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::shared::Shared;
 use super::to_leader::{BrokerRoute, broker_route};
-use super::{Shared, caller, quota, status};
+use super::{caller, quota, status};
 use crate::brokers::proxy_broker::Pieces;
 
 /// Both services.

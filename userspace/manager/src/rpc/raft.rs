@@ -18,7 +18,8 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::caller::{self, RaftPeer};
-use super::{Shared, status};
+use super::shared::Shared;
+use super::status;
 use crate::consensus::types;
 use crate::consensus::types::{
     ENCODING, Snapshot, SnapshotMeta, TypeConfig, Vote, from_message, to_message,

@@ -17,7 +17,9 @@ use shoal_identity::{Csr, Identity, Root, UnlockKey, ca, token};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::{Shared, caller, status};
+use super::shared::Shared;
+use super::status;
+use super::write_access::may_write;
 use crate::external_ca;
 use crate::leader::{Command, NotServing};
 use crate::platform::wall;
@@ -64,7 +66,7 @@ pub async fn write(
     }
     let store = shared.view.store();
     if let Some(kind) = &write.write {
-        caller::may_write(&store, caller, kind)?;
+        may_write(&store, caller, kind)?;
         shared.view.size.check(&store, kind).map_err(|reason| status::too_large(&reason))?;
     }
     let Prepared { write, wanted } = prepare(&store, write, shared.clocks.agreed())?;

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::ReadPolicy;
-use parking_lot::Mutex;
 use shoal_api::leader_client::LeaderClient;
 use shoal_api::{
     Caller, ForwardRequest, NodeProgress, OverviewRequest, OverviewResponse, ReadIndexRequest,
@@ -22,7 +21,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::serve::{self, Unserved};
-use super::{Shared, figures, status};
+use super::shared::Shared;
+use super::{figures, status};
 use crate::consensus::{members, network};
 use crate::leader::Command;
 
@@ -34,10 +34,6 @@ const FIND_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How late a heartbeat may be beside half a round trip, see [`is_fresh`].
 const HEARTBEAT_TOLERANCE: Duration = Duration::from_millis(100);
-
-/// The connection to the leader that was used last: where to, and with which of our certificates.
-#[derive(Default)]
-pub struct Line(Mutex<Option<(String, u64, Channel)>>);
 
 /// What a linearizable read learns from the leader.
 pub struct Caught {
@@ -282,4 +278,9 @@ fn unconfirmed(shared: &Shared) -> Status {
 /// Why nothing came of it, as far as this manager can tell.
 fn trouble(shared: &Shared) -> Status {
     shared.disk.borrow().as_deref().map_or_else(status::no_leader, status::disk)
+}
+
+/// `host:port` of the leader, as far as this manager knows.
+pub fn leader_addr(shared: &Shared) -> Option<String> {
+    leader(shared).map(|(_, addr)| addr)
 }

@@ -11,6 +11,7 @@ pub(crate) mod forward;
 #[cfg(test)]
 mod forward_tests;
 pub(crate) mod json;
+mod line;
 mod message;
 pub mod reader;
 pub mod record;

@@ -1,6 +1,6 @@
 //! Keys and values as the words in which CPUs share them.
 
-use super::{Set, Way};
+use super::set::{Set, Way};
 use crate::{
     abi::{Address, Flow, FlowEntry, FlowKey},
     conntrack::state::FlowState,

@@ -17,6 +17,7 @@
 mod entry;
 mod header;
 mod overflow;
+mod set;
 #[cfg(not(target_arch = "bpf"))]
 mod shared;
 mod victim;
@@ -27,65 +28,22 @@ use self::entry::{STATE, key_words, load, state_in, with_state};
 use self::header::Class;
 pub use self::header::{Header, Tick};
 pub use self::overflow::{OverflowMap, Storage};
+pub use self::set::{Set, Way};
 #[cfg(not(target_arch = "bpf"))]
 pub use self::shared::SharedSet;
-pub use self::ways::Way;
 use self::ways::{Ways, is_less};
 use crate::{
     abi::{Flow, FlowKey, FlowShape, WAYS},
     conntrack::flow::{is_same, is_udp},
     conntrack::state::FlowState,
     hash::round,
-    word::Word,
+    word::Word as _,
 };
 
 /// How often a write is tried that ends in [`Written::Contended`].
 pub const ATTEMPTS: u32 = 4;
 /// How many entries with its tag a lookup compares. One set in 10^13 has more.
 const SAME_TAG_MAX: u32 = 5;
-
-/// The memory of one [`FlowSet`](crate::abi::FlowSet), which other CPUs use at the same time.
-pub trait Set {
-    /// Its 64-bit words.
-    type Word: Word<u64>;
-
-    /// The word of a header.
-    fn header_word(&self, way: Way) -> &impl Word<u32>;
-
-    /// The words of an entry's value, and of its key.
-    fn entry(&self, way: Way) -> (&[Self::Word; 3], &[Self::Word; 5]);
-
-    /// See [`FlowSet::overflow_until`](crate::abi::FlowSet::overflow_until).
-    fn overflow_until(&self) -> &impl Word<u32>;
-
-    /// Reads a header.
-    #[inline(always)]
-    fn header(&self, way: Way) -> Header {
-        Header(self.header_word(way).get())
-    }
-
-    /// Compare-and-swap of a header.
-    #[inline(always)]
-    fn replace(&self, way: Way, old: Header, new: Header) -> bool {
-        self.header_word(way).replace(old.0, new.0)
-    }
-
-    /// The same way, for loads that the CPU must not make before those that gave `loaded`.
-    fn after(way: Way, loaded: u64) -> Way;
-
-    /// The same reference, so that the optimiser reads it again and keeps no copy on the stack.
-    #[inline(always)]
-    fn reread<T>(value: &T) -> &T {
-        value
-    }
-
-    /// The same value, which the optimiser cannot see through.
-    #[inline(always)]
-    #[must_use]
-    fn opaque(value: u64) -> u64 {
-        value
-    }
-}
 
 /// The hash of a key.
 #[derive(Clone, Copy, Debug)]

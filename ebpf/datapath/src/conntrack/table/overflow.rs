@@ -3,8 +3,9 @@
 //! Nothing evicts an open connection. While their map is full, a connection that would need it is
 //! refused: at its SYN, or at the end of its handshake if others have taken the room since.
 
+use super::set::Set;
 use super::{
-    Access, Place, Set, Tick, Written,
+    Access, Place, Tick, Written,
     entry::{self, Change, STATE, load},
     is_weak, keep_overflow,
 };

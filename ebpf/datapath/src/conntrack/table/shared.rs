@@ -2,7 +2,8 @@
 
 use core::sync::atomic::{AtomicU32, AtomicU64, Ordering::Acquire, Ordering::Relaxed, fence};
 
-use super::{Header, Set, Tick, Way, entry};
+use super::set::{Set, Way};
+use super::{Header, Tick, entry};
 use crate::{
     abi::{Flow, FlowEntry, FlowKey, FlowSet, WAYS},
     word::Word,

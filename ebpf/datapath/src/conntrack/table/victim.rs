@@ -1,8 +1,8 @@
 //! Chooses the entry that a new flow replaces.
 
 use super::{
-    Set, Way,
     header::{Class, Header, LONGEST, Tick},
+    set::{Set, Way},
     ways::{Ways, is_less},
 };
 

@@ -1,28 +1,10 @@
-//! Ways, and masks of them.
+//! Masks of a set's ways.
 //!
 //! A set's headers are reduced to bit masks without a branch. A branch for each way would be
 //! mispredicted, and the verifier would follow every path.
 
-use super::Set;
+use super::set::{Set, Way};
 use crate::abi::WAYS;
-
-/// The number of an entry in its set, from 1: its cache line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Way(pub u32);
-
-impl Way {
-    /// All of a set.
-    #[inline(always)]
-    pub fn all() -> impl Iterator<Item = Self> {
-        (0..WAYS).map(|index| Self(index + 1))
-    }
-
-    /// One whose range the optimiser does not know, so that it keeps the checks for the verifier.
-    #[inline(always)]
-    pub(super) fn opaque<S: Set>(number: u32) -> Self {
-        Self((S::opaque(number.into()) & 15) as u32)
-    }
-}
 
 /// A bit for each way; the last way has the lowest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,11 +15,12 @@ use tracing::{info, warn};
 use super::nic::Nic;
 use super::root::{Cause, NATIVE, XdpRoot};
 use super::unproven::Unproven;
+use super::unproven::line;
 use super::{policy, trial};
 use crate::attach::offloads;
 use crate::bpf::pins::Pins;
 use crate::error::{Error, LoadError, chain};
-use crate::host::ethtool::{self, Offload};
+use crate::host::ethtool::Offload;
 use crate::host::net::{Interface, Net};
 
 /// How long a boot waits for NICs whose driver is still loading.
@@ -29,12 +30,6 @@ const NIC_POLL: Duration = Duration::from_millis(50);
 /// The note which says that this boot did not attach XDP to a listed NIC.
 pub(super) fn miss_note(nic: u32) -> String {
     format!("missed-at-boot-{nic}")
-}
-
-/// A NIC's line in the list: permanent MAC and driver. Names and indexes change between boots.
-pub(super) fn line(nic: &Interface) -> Option<String> {
-    let mac = nic.permanent_mac.or(nic.mac)?.map(|byte| format!("{byte:02x}")).join(":");
-    Some(format!("{mac} {}", ethtool::driver(&nic.name).ok()?))
 }
 
 /// Makes the file list these NICs; without any, there is no file.

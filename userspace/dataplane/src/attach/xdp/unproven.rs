@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use super::boot::line;
 use crate::bpf::kernel_release;
+use crate::host::ethtool;
 use crate::host::net::Interface;
 
 /// The directory. Each NIC has a file, which holds the kernel's release.
@@ -46,4 +46,10 @@ impl Unproven {
     fn file(&self, nic: &Interface) -> PathBuf {
         self.0.join(line(nic).unwrap_or_else(|| nic.name.clone()))
     }
+}
+
+/// A NIC's line in the list: permanent MAC and driver. Names and indexes change between boots.
+pub(super) fn line(nic: &Interface) -> Option<String> {
+    let mac = nic.permanent_mac.or(nic.mac)?.map(|byte| format!("{byte:02x}")).join(":");
+    Some(format!("{mac} {}", ethtool::driver(&nic.name).ok()?))
 }

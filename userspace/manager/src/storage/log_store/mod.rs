@@ -13,7 +13,6 @@
 //! version of the format stands open, so that another one is named. The log says whose it is: a
 //! file of another manager is refused, and a missing one is not made anew, for its votes are gone.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -22,7 +21,6 @@ use std::sync::Arc;
 use std::sync::mpsc;
 use std::thread;
 
-use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use prost::Message;
@@ -35,22 +33,15 @@ use self::writer::Writer;
 use crate::consensus::types::Identity;
 use crate::consensus::types::{Entry, LogId, TypeConfig, Vote, encode, encode_entry};
 use crate::storage::files::{Disk, Os};
-use crate::storage::format::Unsupported;
 use crate::storage::vault::Vault;
 
 mod place;
 mod reserve;
+mod schema;
 mod writer;
 
-/// The writer's thread.
-const LOOP: &str = "raft-log";
-const VOTE: &str = "vote";
-const PURGED: &str = "purged";
-const COMMITTED: &str = "committed";
-/// Whose log it is.
-const OWNER: &str = "owner";
-/// The highest version of any record so far; the one that is not sealed.
-const FORMAT: &str = "format";
+pub use self::schema::{Beginning, Contents, OpenError};
+use self::schema::{Command, LOOP, Memory, PURGED, VOTE, Waiter, Write, size, stopped};
 
 /// Bytes of entries that go to a follower in one message: a small part of what a message may hold,
 /// and stored well within the time that a follower has.
@@ -68,91 +59,6 @@ pub struct LogStore {
 pub async fn closed(mut trouble: watch::Receiver<Option<String>>) {
     while trouble.changed().await.is_ok() {}
 }
-
-/// Why a log cannot be opened.
-#[derive(Debug, thiserror::Error)]
-pub enum OpenError {
-    /// Another process has it.
-    #[error("in use by another process")]
-    Locked,
-    /// There is none. One that comes back without its log may have forgotten a vote.
-    #[error("missing")]
-    Missing,
-    /// Of another release.
-    #[error(transparent)]
-    Version(#[from] Unsupported),
-    /// The file is not a log, another manager's, or broken.
-    #[error("{0}")]
-    Damaged(String),
-    /// The disk refused.
-    #[error(transparent)]
-    Io(#[from] io::Error),
-}
-
-impl From<redb::Error> for OpenError {
-    fn from(failure: redb::Error) -> Self {
-        match failure {
-            redb::Error::DatabaseAlreadyOpen => Self::Locked,
-            redb::Error::Io(failure) if failure.kind() == io::ErrorKind::NotFound => Self::Missing,
-            redb::Error::Io(failure) if failure.kind() != io::ErrorKind::InvalidData => {
-                Self::Io(failure)
-            }
-            other => Self::Damaged(other.to_string()),
-        }
-    }
-}
-
-/// What readers see.
-#[derive(Default)]
-struct Memory {
-    entries: BTreeMap<u64, Entry>,
-    vote: Option<Vote>,
-    purged: Option<LogId>,
-    committed: Option<LogId>,
-}
-
-/// One thing to make durable.
-enum Write {
-    Entries(Vec<(u64, Vec<u8>)>),
-    Meta(&'static str, Vec<u8>),
-    /// Entries from this index on.
-    Truncate(u64),
-    /// Entries up to this index.
-    Purge(u64),
-    /// Everything again, under the vault's newest key.
-    Reseal,
-    /// Everything gone, but for this.
-    Restart(Box<Beginning>),
-}
-
-/// All that a log holds.
-pub struct Contents {
-    /// In order.
-    pub entries: Vec<Entry>,
-    /// What its owner has voted for.
-    pub vote: Option<Vote>,
-    /// The last entry that it does not hold any more.
-    pub purged: Option<LogId>,
-}
-
-/// What a log starts from that has no entries yet.
-#[derive(Clone, Debug)]
-pub struct Beginning {
-    /// Whose log it is.
-    pub owner: Identity,
-    /// The last entry that a snapshot holds.
-    pub purged: Option<LogId>,
-    /// What its owner has voted for.
-    pub vote: Option<Vote>,
-}
-
-/// Who waits for it.
-enum Waiter {
-    Append(IOFlushed<TypeConfig>),
-    Call(oneshot::Sender<io::Result<()>>),
-}
-
-type Command = (Vec<Write>, Waiter);
 
 impl LogStore {
     /// Makes a new log at `path`, in the place of what is there.
@@ -363,18 +269,6 @@ fn is_empty(range: &impl RangeBounds<u64>) -> bool {
         Bound::Excluded(&end) => end <= start,
         Bound::Unbounded => false,
     }
-}
-
-/// Bytes of an entry's batch; the rest is small.
-fn size(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(proposal) => proposal.0.encoded_len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    }
-}
-
-fn stopped() -> io::Error {
-    io::Error::other("the Raft log writer has stopped")
 }
 
 #[cfg(test)]

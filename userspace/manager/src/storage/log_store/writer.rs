@@ -16,9 +16,10 @@ use shoal_loops::{End, may_fail};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use super::{
-    Beginning, COMMITTED, Command, FORMAT, LOOP, Memory, OWNER, OpenError, PURGED, Place, VOTE,
-    Waiter, Write, stopped,
+use super::Place;
+use super::schema::{
+    Beginning, COMMITTED, Command, FORMAT, LOOP, Memory, OWNER, OpenError, PURGED, VOTE, Waiter,
+    Write, stopped,
 };
 use crate::consensus::types::Identity;
 use crate::consensus::types::{Entry, LogId, decode, encode, encode_entry};

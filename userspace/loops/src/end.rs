@@ -1,0 +1,12 @@
+//! How a supervised loop ends.
+
+use futures::FutureExt as _;
+
+/// How a supervised loop ended.
+#[derive(Debug)]
+pub enum End {
+    /// It was told to, or what it worked for is over.
+    Told,
+    /// It cannot go on, for this reason.
+    Failed(String),
+}
