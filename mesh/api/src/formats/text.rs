@@ -2,49 +2,39 @@
 
 use std::cmp::Ordering;
 
-/// A file that holds something else, or text in an encoding that is not to be told from others.
+use encoding_rs::{DecoderResult, UTF_8};
+
+/// Bytes that are not text in a supported encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {}", Self::WHAT)]
 pub struct NotText {
-    /// Where it ceases to be text, from 1.
+    /// The line of the first invalid byte, counted from 1.
     pub line: usize,
 }
 
 impl NotText {
-    /// The cause, and what helps.
+    /// The cause and the remedy.
     pub const WHAT: &str = "the text is not UTF-8: save the file in that encoding";
 }
 
-/// UTF-8, with or without a mark at the beginning, or UTF-16 with one, as some editors and shells
-/// of Windows write it. Lines end with a line feed, also where old ones ended with a carriage
-/// return alone.
+/// Decodes UTF-8, or UTF-16 that begins with a byte order mark. The mark is removed.
 ///
 /// # Errors
-/// It has another encoding.
+/// A byte is invalid in that encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
-    let wide = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> =
-            bytes.as_chunks::<2>().0.iter().map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16(&units).ok()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
-        _ => std::str::from_utf8(bytes).map(str::to_owned).ok(),
-    };
-    let text = text.ok_or_else(|| {
-        let valid = std::str::from_utf8(bytes).map_or_else(|error| error.valid_up_to(), str::len);
-        NotText { line: 1 + bytes[..valid].iter().filter(|&&byte| byte == b'\n').count() }
-    })?;
-    let text = text.strip_prefix('\u{feff}').map(str::to_owned).unwrap_or(text);
-    Ok(if text.contains('\n') { text } else { text.replace('\r', "\n") })
+    let mut decoder = UTF_8.new_decoder();
+    let capacity = decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+    let mut text = String::with_capacity(capacity.expect("the bytes fit into memory"));
+    match decoder.decode_to_string_without_replacement(bytes, &mut text, true).0 {
+        DecoderResult::InputEmpty => Ok(text),
+        _ => Err(NotText { line: lines(&text).count() }),
+    }
 }
 
-/// The same of a file in which only ASCII counts, such as a certificate between a few words in any
-/// encoding.
-#[must_use]
-pub fn decode_ascii(bytes: &[u8]) -> String {
-    decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned())
+/// Splits text into lines that are numbered from 1. As in YAML, a line ends with LF, CRLF or CR.
+/// If the text ends with one of them, its last line is empty.
+pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    (1..).zip(text.split("\r\n").flat_map(|part| part.split(['\n', '\r'])))
 }
 
 /// `n2` before `n10`: runs of digits are compared as numbers, as Docker sorts names.
@@ -90,11 +80,9 @@ mod tests {
         let text = "a=é\nb=2\n";
         let units = |text: &str| "\u{feff}".encode_utf16().chain(text.encode_utf16()).collect();
         let wide: Vec<u16> = units(text);
-        let old = text.replace('\n', "\r");
-        let saved: [Vec<u8>; 5] = [
+        let saved: [Vec<u8>; 4] = [
             text.into(),
             format!("\u{feff}{text}").into(),
-            old.into(),
             wide.iter().flat_map(|unit| unit.to_le_bytes()).collect(),
             wide.iter().flat_map(|unit| unit.to_be_bytes()).collect(),
         ];
@@ -102,7 +90,20 @@ mod tests {
             assert_eq!(decode(&bytes).unwrap(), text, "{bytes:?}");
         }
         assert_eq!(decode(b"a=1\r\nb=2").unwrap(), "a=1\r\nb=2");
-        assert_eq!(decode(b"a=1\nb=\xe9").unwrap_err(), NotText { line: 2 });
-        assert_eq!(decode_ascii(b"Andr\xe9\na"), "Andr\u{fffd}\na");
+    }
+
+    #[test]
+    fn invalid_bytes_are_refused_with_their_line() {
+        let latin1 = b"a=\xef\xbf\xbd\r\nb=\xe9\nc=3";
+        let (odd_length, lone_surrogate) = (b"\xff\xfea\0\n\0b", b"\xfe\xff\0a\0\n\xd8\0\0b");
+        for bytes in [&latin1[..], b"a\n\xe9", odd_length, lone_surrogate] {
+            assert_eq!(decode(bytes), Err(NotText { line: 2 }), "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn each_kind_of_line_end_counts_once() {
+        let lines: Vec<_> = lines("a\r\nb\rc\n\nd").collect();
+        assert_eq!(lines, [(1, "a"), (2, "b"), (3, "c"), (4, ""), (5, "d")]);
     }
 }

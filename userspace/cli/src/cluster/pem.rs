@@ -16,7 +16,7 @@ pub fn read(path: &str) -> Result<String, String> {
         return Err(format!("{} is too large for a PEM file", Path::new(path).display()));
     }
     let text = std::fs::read(path).map_err(|error| error.to_string())?;
-    let text = text::decode_ascii(&text);
+    let text = text::decode(&text).map_err(|error| error.to_string())?;
     let has = |begin: &str| {
         let mut lines = text.lines().map(str::trim_end);
         lines.any(|line| line.starts_with(begin) && line.ends_with("-----"))

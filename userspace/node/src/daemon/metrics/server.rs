@@ -91,7 +91,7 @@ fn token(file: &Path) -> anyhow::Result<Arc<str>> {
     let shown = file.display();
     let bytes =
         std::fs::read(file).with_context(|| format!("cannot read --metrics-token-file {shown}"))?;
-    let text = shoal_api::text::decode(&bytes).unwrap_or_default();
+    let text = shoal_api::text::decode(&bytes).with_context(|| format!("cannot read {shown}"))?;
     let token = text.trim();
     ensure!(
         token.len() >= TOKEN_MIN && token.bytes().all(|byte| byte.is_ascii_graphic()),
