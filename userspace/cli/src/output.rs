@@ -4,12 +4,12 @@
 //! characters. Line feeds pass, since they are layout: whoever puts a value on one line escapes it
 //! with [`escape::terminal`] first. Only a task's own output goes past this file.
 
-use std::fmt::Write as _;
 use std::io::{ErrorKind, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::Value;
 use shoal_api::escape;
+pub use shoal_api::escape::printable_json;
 
 /// Takes the place of the standard macro in this crate, so that no warning is left unescaped.
 macro_rules! eprint {
@@ -37,21 +37,6 @@ pub fn sentence(error: &anyhow::Error) -> String {
 /// which hides nothing.
 pub fn lines(text: &str) -> String {
     text.split("\r\n").map(escape::terminal_lines).collect::<Vec<_>>().join("\r\n")
-}
-
-/// The same JSON, with `\uXXXX` for the control characters that JSON allows in strings. Its values
-/// are unchanged, and escaping it for a terminal changes nothing more.
-#[must_use]
-pub fn printable_json(json: &str) -> String {
-    let mut printable = String::with_capacity(json.len());
-    for c in json.chars() {
-        if c >= ' ' && escape::is_control(c) {
-            let _ = write!(printable, "\\u{:04x}", u32::from(c));
-        } else {
-            printable.push(c);
-        }
-    }
-    printable
 }
 
 /// A value as JSON on one line.

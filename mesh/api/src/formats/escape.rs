@@ -129,3 +129,18 @@ fn visible(text: &str, stays: fn(char) -> bool) -> Cow<'_, str> {
     }
     shown.into()
 }
+
+/// Writes `\uXXXX` for the control characters that JSON allows in strings. The JSON keeps its
+/// values, and escaping it for a terminal changes nothing more.
+#[must_use]
+pub fn printable_json(json: &str) -> String {
+    let mut printable = String::with_capacity(json.len());
+    for c in json.chars() {
+        if c >= ' ' && is_control(c) {
+            let _ = write!(printable, "\\u{:04x}", u32::from(c));
+        } else {
+            printable.push(c);
+        }
+    }
+    printable
+}

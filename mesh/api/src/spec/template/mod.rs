@@ -4,11 +4,14 @@
 //! node fills them in. Of Go's template language only these forms are known: the fields below,
 //! `{{index .Service.Labels "KEY"}}`, and `{{"TEXT"}}` to write braces. All else is refused.
 //!
-//! Secrets and configs may have placeholders, too: see `template/files.rs`.
+//! Secrets and configs may have placeholders, too: see `template/files.rs`. A placeholder is only
+//! looked up; [`render`] evaluates the whole language for `--format` and for log tags.
 //!
 //! Source: `SwarmKit`, template/{context,expand}.go.
 
 mod files;
+pub mod functions;
+pub mod render;
 pub mod syntax;
 
 use std::cell::Cell;

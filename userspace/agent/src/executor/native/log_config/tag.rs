@@ -5,10 +5,10 @@
 //!
 //! Source: moby, `daemon/logger/{loginfo.go,templates}`.
 
-use std::cell::Cell;
-
 use serde_json::{Value, json};
-use shoal_api::template::syntax::{self, Call, Condition, Dialect, Node, Operand, Pipe};
+use shoal_api::template::functions;
+use shoal_api::template::render::{Host, render};
+use shoal_api::template::syntax::{self, Dialect, Pipe};
 
 use super::identity::{Identity, short};
 
@@ -44,121 +44,44 @@ pub(super) fn fill(template: &str, identity: &Identity) -> Result<String, String
         "ContainerArgs": args,
         "ContainerLabels": labels,
     });
-    let mut filler = Filler { fields: &fields, tag: String::new(), work: Cell::new(0) };
-    filler.fill(&syntax::nodes(template, &DIALECT)?, &fields)?;
-    Ok(filler.tag)
+    let mut tag = Tag(String::new());
+    render(&syntax::nodes(template, &DIALECT)?, &fields, Some(WORK_MAX), &mut tag)?;
+    Ok(tag.0)
 }
 
-struct Filler<'a> {
-    fields: &'a Value,
-    tag: String,
-    /// Bytes of the intermediate values so far.
-    work: Cell<usize>,
-}
+/// The text of a tag so far.
+struct Tag(String);
 
-impl Filler<'_> {
-    fn fill(&mut self, nodes: &[Node], dot: &Value) -> Result<(), String> {
-        for node in nodes {
-            match node {
-                Node::Text(text) => self.tag += text,
-                Node::Show(pipe) => {
-                    let value = self.value(pipe, dot)?;
-                    self.tag += &text(&value);
-                }
-                Node::If(Condition { name: None, value }, then, other) => {
-                    let holds = is_true(&self.value(value, dot)?);
-                    self.fill(if holds { then } else { other }, dot)?;
-                }
-                Node::With(Condition { name: None, value }, then, other) => {
-                    match self.value(value, dot)? {
-                        value if is_true(&value) => self.fill(then, &value)?,
-                        _ => self.fill(other, dot)?,
-                    }
-                }
-                _ => return Err("loops and variables need a Docker Engine".into()),
+impl Host for Tag {
+    fn write(&mut self, text: &str, _: Option<&Pipe>) -> Result<(), String> {
+        self.0 += text;
+        fits(self.0.len())
+    }
+
+    fn call(&self, function: &str, arguments: &[Value]) -> Result<Value, String> {
+        match (function, arguments) {
+            ("index", [_, Value::String(_)]) | ("lower" | "upper", [_]) => {}
+            ("index" | "truncate", [_, number]) if number.is_u64() => {}
+            // These two are checked before the call, because their results can be far larger.
+            ("split", [whole, Value::String(by)]) => {
+                fits(functions::text(whole).split(by).count())?;
             }
-            fits(self.tag.len())?;
+            ("join", [Value::Array(items), Value::String(by)]) => {
+                fits(items.len().saturating_mul(by.len()))?;
+            }
+            _ => return Err(format!("wrong arguments for {function}")),
         }
-        Ok(())
+        Ok(functions::call(function, arguments))
     }
 
-    fn value(&self, pipe: &Pipe, dot: &Value) -> Result<Value, String> {
-        let mut value = None;
-        for Call { function, operands } in &pipe.0 {
-            let values = operands.iter().map(|operand| self.charge(self.operand(operand, dot)?));
-            let mut values = values.chain(value.take().map(Ok)).collect::<Result<Vec<_>, _>>()?;
-            value = match function {
-                Some(function) => Some(self.charge(call(function, &values)?)?),
-                None => values.pop(),
-            };
-        }
-        Ok(value.unwrap_or_default())
+    fn missing(&self, top_level: Option<&str>) -> Result<Value, String> {
+        let Some(name) = top_level else { return Ok("".into()) };
+        Err(format!("there is no field {name}: use one such as Name, ID, ImageName or Hostname"))
     }
 
-    fn charge(&self, value: Value) -> Result<Value, String> {
-        self.work.set(self.work.get() + text(&value).len());
-        match self.work.get() {
-            ..=WORK_MAX => Ok(value),
-            _ => Err(format!("its intermediate values exceed {} KiB: simplify it", WORK_MAX >> 10)),
-        }
+    fn allow_loops_and_variables(&self) -> Result<(), String> {
+        Err("loops and variables need a Docker Engine".into())
     }
-
-    fn operand(&self, operand: &Operand, dot: &Value) -> Result<Value, String> {
-        match operand {
-            Operand::Literal(value) => Ok(value.clone()),
-            Operand::Dot(path) => self.at(dot, path),
-            Operand::Variable(name, path) if name == "$" => self.at(self.fields, path),
-            Operand::Variable(name, _) => Err(format!("there is no variable {name}")),
-            Operand::Group(pipe, path) => self.at(&self.value(pipe, dot)?, path),
-        }
-    }
-
-    fn at(&self, value: &Value, path: &[String]) -> Result<Value, String> {
-        match path.first() {
-            Some(name) if value == self.fields && value.get(name).is_none() => Err(format!(
-                "there is no field {name}: use one such as Name, ID, ImageName or Hostname"
-            )),
-            _ => Ok(path.iter().fold(value, |value, name| &value[name]).clone()),
-        }
-    }
-}
-
-fn call(function: &str, values: &[Value]) -> Result<Value, String> {
-    let number = |value: &Value| value.as_u64().and_then(|number| usize::try_from(number).ok());
-    let wrong = || format!("wrong arguments for {function}");
-    Ok(match (function, values) {
-        ("index", [map, Value::String(key)]) => map[key].clone(),
-        ("index", [list, place]) => list[number(place).ok_or_else(wrong)?].clone(),
-        ("split", [whole, Value::String(by)]) => {
-            let whole = text(whole);
-            // Counted first: each part takes far more memory than its bytes.
-            fits(whole.split(by).count())?;
-            whole.split(by).collect()
-        }
-        ("join", [Value::Array(items), Value::String(by)]) => {
-            // Looked at first: joins within joins multiply their lengths.
-            fits(items.len().saturating_mul(by.len()))?;
-            items.iter().map(text).collect::<Vec<_>>().join(by).into()
-        }
-        ("lower", [value]) => text(value).to_lowercase().into(),
-        ("upper", [value]) => text(value).to_uppercase().into(),
-        ("truncate", [value, length]) => {
-            text(value).chars().take(number(length).ok_or_else(wrong)?).collect::<String>().into()
-        }
-        _ => return Err(wrong()),
-    })
-}
-
-fn text(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => String::new(),
-        other => other.to_string(),
-    }
-}
-
-fn is_true(value: &Value) -> bool {
-    ![json!(null), json!(false), json!(0), json!(""), json!([]), json!({})].contains(value)
 }
 
 fn fits(bytes: usize) -> Result<(), String> {

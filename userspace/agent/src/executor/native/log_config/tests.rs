@@ -71,6 +71,7 @@ fn what_cannot_be_done_is_refused_with_a_remedy() {
     check("", ("tag", "{{.Service.Name}}"), "there is no field Service: use one such as Name");
     check("", ("tag", "{{.Name"), "no }} in");
     check("", ("tag", "{{range .ContainerArgs}}{{end}}"), "loops and variables need a Docker");
+    check("", ("tag", "{{$name := .Name}}"), "loops and variables need a Docker");
     check("", ("tag", "{{upper}}"), "wrong arguments for upper");
     let wide = "x".repeat(100);
     let huge = format!(r#"{{{{join (split "{wide}" "") "{wide}"}}}}"#);
@@ -103,6 +104,7 @@ fn tags_have_dockers_fields() {
     check(r#"{{index .ContainerLabels "com.docker.swarm.service.name"}}"#, "web");
     check(r#"{{with split .ImageName ":"}}{{join . "_"}}{{end}}"#, "shop/web_2");
     check(r#"{{index (split .Name ".") 1}}-{{truncate .Name 2 | upper}}"#, "1-WE");
+    check("<{{.ContainerLabels.none | upper}}{{index .ContainerArgs 9}}>", "<>");
     check("{{if .ContainerLabels.none}}a{{else}}{{$.ContainerLabels.team}}{{end}}", "blue");
 }
 

@@ -7,21 +7,16 @@ use std::cmp::Ordering;
 
 use serde_json::Value;
 
-use super::NO_VALUE;
-use crate::output::json_line;
+use crate::escape::printable_json;
 
-/// All names.
+/// The names of all functions.
 pub const NAMES: [&str; 23] = [
     "and", "eq", "ge", "gt", "index", "join", "json", "le", "len", "lower", "lt", "ne", "not",
     "or", "pad", "print", "printf", "println", "slice", "split", "title", "truncate", "upper",
 ];
 
-/// Those that leave a table's header as it is, as in Docker.
-pub const KEEP_HEADERS: [&str; 7] =
-    ["join", "json", "lower", "split", "title", "truncate", "upper"];
-
-/// Whether Go takes a value for true: not false, zero, empty or missing.
-pub fn is_true(value: &Value) -> bool {
+/// Go treats a value as true unless it is false, zero, empty or missing.
+pub(super) fn is_true(value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(value) => *value,
@@ -32,16 +27,18 @@ pub fn is_true(value: &Value) -> bool {
     }
 }
 
-/// How a value is printed.
+/// Prints a value. Lists and maps are printed as JSON.
+#[must_use]
 pub fn text(value: &Value) -> String {
     match value {
-        Value::Null => NO_VALUE.to_owned(),
+        Value::Null => "<no value>".to_owned(),
         Value::String(text) => text.clone(),
-        value => json_line(value),
+        value => printable_json(&value.to_string()),
     }
 }
 
 /// Calls one of [`NAMES`].
+#[must_use]
 pub fn call(name: &str, values: &[Value]) -> Value {
     let none = Value::Null;
     let [first, second, third] = [0, 1, 2].map(|at| values.get(at).unwrap_or(&none));
@@ -91,7 +88,7 @@ pub fn call(name: &str, values: &[Value]) -> Value {
                 first => text(first).chars().skip(skip).take(take).collect::<String>().into(),
             }
         }
-        "json" => json_line(first).into(),
+        "json" => printable_json(&first.to_string()).into(),
         "join" => {
             let items = first.as_array().map_or(&[][..], Vec::as_slice);
             items.iter().map(text).collect::<Vec<_>>().join(&text(second)).into()
@@ -111,7 +108,7 @@ pub fn call(name: &str, values: &[Value]) -> Value {
     }
 }
 
-/// `None` where values of different kinds cannot be compared.
+/// Compares two values, or returns `None` if their types cannot be compared.
 fn order(one: &Value, other: &Value) -> Option<Ordering> {
     match (one, other) {
         (Value::Number(one), Value::Number(other)) => one.as_f64()?.partial_cmp(&other.as_f64()?),
@@ -152,15 +149,15 @@ fn format(pattern: &str, values: &[Value]) -> String {
             continue;
         }
         filled += &match values.next() {
-            Some(value) => padded(&shown(value, verb, form), form),
+            Some(value) => padded(&format_value(value, verb, form), form),
             None => format!("%!{verb}(MISSING)"),
         };
     }
     filled + rest
 }
 
-/// A value as a verb shows it, up to its precision.
-fn shown(value: &Value, verb: char, form: &str) -> String {
+/// Formats a value for a verb, with the precision that `form` specifies.
+fn format_value(value: &Value, verb: char, form: &str) -> String {
     let precision = form.split_once('.').map(|(_, digits)| digits.parse().unwrap_or(0).min(1_000));
     let exact = match (verb, value) {
         ('f', Value::Number(number)) => {
@@ -172,13 +169,13 @@ fn shown(value: &Value, verb: char, form: &str) -> String {
         _ => text(value),
     };
     let cut = match precision {
-        Some(most) if !value.is_number() => exact.chars().take(most).collect(),
+        Some(max) if !value.is_number() => exact.chars().take(max).collect(),
         _ => exact,
     };
     if verb == 'q' { Value::from(cut).to_string() } else { cut }
 }
 
-/// A text in the width of its form.
+/// Pads a text to the width that `form` specifies.
 fn padded(text: &str, form: &str) -> String {
     let flags = form.len() - form.trim_start_matches(['+', '-', '#', ' ', '0']).len();
     let (flags, width) = form.split_at(flags);

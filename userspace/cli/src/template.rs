@@ -5,13 +5,11 @@
 //! Go prints as `map[a:b]` is JSON here. Control characters in values are escaped; those in the
 //! template's own text are the user's, and stay.
 
-mod functions;
-
-use std::ops::ControlFlow;
-
 use serde_json::Value;
 use shoal_api::escape;
-use shoal_api::template::syntax::{self, Call, Condition, Dialect, Node, Operand, Pipe};
+use shoal_api::template::functions;
+use shoal_api::template::render::{Host, render};
+use shoal_api::template::syntax::{self, Dialect, Node, Operand, Pipe};
 
 use crate::output;
 
@@ -24,8 +22,8 @@ pub struct Template {
     nodes: Vec<Node>,
 }
 
-/// What Go prints for a field that is not there.
-const NO_VALUE: &str = "<no value>";
+/// These functions leave a table's header unchanged, as in Docker.
+const KEEP_HEADERS: [&str; 7] = ["join", "json", "lower", "split", "title", "truncate", "upper"];
 
 impl Template {
     /// Reads a template.
@@ -61,10 +59,9 @@ impl Template {
     }
 
     fn fill(&self, object: &Value, target: Target) -> String {
-        let variables = vec![("$", object.clone())];
-        let mut renderer = Renderer { text: String::new(), target, variables };
-        let _ends = renderer.fill(&self.nodes, object);
-        renderer.text
+        let mut output = Output { text: String::new(), target };
+        render(&self.nodes, object, None, &mut output).expect("this host refuses nothing");
+        output.text
     }
 }
 
@@ -76,157 +73,42 @@ enum Target {
     Header,
 }
 
-/// Whether a loop's item is filled to its end.
-type Flow = ControlFlow<LoopControl>;
-
-/// Where a loop goes on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LoopControl {
-    /// Behind it.
-    Out,
-    /// At its next item.
-    Next,
-}
-
-/// A template on its way to text.
-struct Renderer<'t> {
+/// Collects the rendered text, and escapes the values in it.
+struct Output {
     text: String,
     target: Target,
-    /// The innermost comes last; `$` is the whole object.
-    variables: Vec<(&'t str, Value)>,
 }
 
-impl<'t> Renderer<'t> {
-    fn fill(&mut self, nodes: &'t [Node], dot: &Value) -> Flow {
-        let outer = self.variables.len();
-        let mut flow = ControlFlow::Continue(());
-        for node in nodes {
-            flow = self.fill_one(node, dot);
-            if flow.is_break() {
-                break;
-            }
-        }
-        self.variables.truncate(outer);
-        flow
-    }
-
-    fn fill_one(&mut self, node: &'t Node, dot: &Value) -> Flow {
-        match node {
-            Node::Text(text) => {
-                if output::lines(text) != *text {
+impl Host for Output {
+    fn write(&mut self, text: &str, pipe: Option<&Pipe>) -> Result<(), String> {
+        match pipe {
+            None => {
+                if output::lines(text) != text {
                     output::keep_template_controls();
                 }
                 self.text += text;
             }
-            Node::Show(pipe) => {
-                let text = functions::text(&self.value(pipe, dot));
-                match self.target == Target::Row && !lays_out(pipe) {
-                    true => self.text += &escape::terminal(&text),
-                    false => self.text += &output::lines(&text),
-                }
+            Some(pipe) if self.target == Target::Row && !lays_out(pipe) => {
+                self.text += &escape::terminal(text);
             }
-            Node::Declare(name, pipe) => {
-                let value = self.value(pipe, dot);
-                self.variables.push((name, value));
-            }
-            Node::Assign(name, pipe) => {
-                let value = self.value(pipe, dot);
-                if let Some(known) = self.variables.iter_mut().rev().find(|it| it.0 == name) {
-                    known.1 = value;
-                }
-            }
-            Node::Break => return ControlFlow::Break(LoopControl::Out),
-            Node::Continue => return ControlFlow::Break(LoopControl::Next),
-            Node::If(condition, then, other) => {
-                return self.with(condition, dot, |renderer, value| {
-                    let holds = functions::is_true(value);
-                    renderer.fill(if holds { then } else { other }, dot)
-                });
-            }
-            Node::With(condition, then, other) => {
-                return self.with(condition, dot, |renderer, value| {
-                    match functions::is_true(value) {
-                        true => renderer.fill(then, value),
-                        false => renderer.fill(other, dot),
-                    }
-                });
-            }
-            Node::Range { names, over, each, none } => {
-                let over = self.value(over, dot);
-                let items: Vec<(Value, &Value)> = match &over {
-                    Value::Array(items) => (0_usize..).map(Value::from).zip(items).collect(),
-                    Value::Object(items) => {
-                        items.iter().map(|(key, item)| (key.as_str().into(), item)).collect()
-                    }
-                    _ => Vec::new(),
-                };
-                if items.is_empty() {
-                    return self.fill(none, dot);
-                }
-                for (index, item) in items {
-                    let known = self.variables.len();
-                    match names.as_slice() {
-                        [one] => self.variables.push((one, item.clone())),
-                        [first, second] => {
-                            self.variables.push((first, index));
-                            self.variables.push((second, item.clone()));
-                        }
-                        _ => {}
-                    }
-                    let flow = self.fill(each, item);
-                    self.variables.truncate(known);
-                    if flow == ControlFlow::Break(LoopControl::Out) {
-                        break;
-                    }
-                }
-            }
+            Some(_) => self.text += &output::lines(text),
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    /// Does something with a condition's value, which its variable has meanwhile.
-    fn with(
-        &mut self,
-        condition: &'t Condition,
-        dot: &Value,
-        block: impl FnOnce(&mut Self, &Value) -> Flow,
-    ) -> Flow {
-        let (known, value) = (self.variables.len(), self.value(&condition.value, dot));
-        self.variables.extend(condition.name.iter().map(|name| (name.as_str(), value.clone())));
-        let flow = block(self, &value);
-        self.variables.truncate(known);
-        flow
+    fn call(&self, function: &str, arguments: &[Value]) -> Result<Value, String> {
+        if self.target == Target::Header && KEEP_HEADERS.contains(&function) {
+            return Ok(arguments.first().cloned().unwrap_or_default());
+        }
+        Ok(functions::call(function, arguments))
     }
 
-    fn value(&self, pipe: &Pipe, dot: &Value) -> Value {
-        let mut value = None;
-        for Call { function, operands } in &pipe.0 {
-            let mut values: Vec<Value> = operands.iter().map(|it| self.operand(it, dot)).collect();
-            values.extend(value.take());
-            value = match function {
-                Some(function)
-                    if self.target == Target::Header
-                        && functions::KEEP_HEADERS.contains(&function.as_str()) =>
-                {
-                    values.into_iter().next()
-                }
-                Some(function) => Some(functions::call(function, &values)),
-                None => values.into_iter().next(),
-            };
-        }
-        value.unwrap_or_default()
+    fn missing(&self, _: Option<&str>) -> Result<Value, String> {
+        Ok(Value::Null)
     }
 
-    fn operand(&self, operand: &Operand, dot: &Value) -> Value {
-        match operand {
-            Operand::Literal(value) => value.clone(),
-            Operand::Dot(path) => at(dot, path),
-            Operand::Variable(name, path) => {
-                let known = self.variables.iter().rev().find(|(known, _)| known == name);
-                known.map_or(Value::Null, |(_, value)| at(value, path))
-            }
-            Operand::Group(pipe, path) => at(&self.value(pipe, dot), path),
-        }
+    fn allow_loops_and_variables(&self) -> Result<(), String> {
+        Ok(())
     }
 }
 
@@ -240,12 +122,6 @@ fn lays_out(pipe: &Pipe) -> bool {
     pipe.0.iter().any(|call| {
         call.function.as_deref() == Some("println") || call.operands.iter().any(has_layout)
     })
-}
-
-/// What lies at a path; null where nothing does.
-fn at(value: &Value, path: &[String]) -> Value {
-    let found = path.iter().try_fold(value, |value, name| value.get(name));
-    found.cloned().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -301,6 +177,8 @@ mod tests {
         check("{{with $it := .Spec}}{{$it.Role}}{{end}}{{if $n := len .Env}}{{$n}}{{end}}", {
             "manager2"
         });
+        check("{{$a := 1}}{{if .Self}}{{$a := 2}}{{$a}}{{end}}{{$a}}", "21");
+        check("{{range .Env}}{{$a}}{{$a := .}}{{end}}", "<no value><no value>");
         check("{{printf \"%.3s\" \"abcdef\"}}", "abc");
         check("{{/* nothing */}}{{println .ID}}", "n\n");
         check(r#"{{if and (gt .Replicas 1) (ne .ID "m")}}{{"}}"}}{{end}}"#, "}}");
