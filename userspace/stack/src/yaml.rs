@@ -1,19 +1,19 @@
-//! YAML as people save it, made a tree.
+//! Loads a YAML file as a tree.
 //!
-//! `saphyr-parser` reads the language; here are the parts that it leaves to its callers: aliases,
-//! `<<`, keys that are there twice, and limits. A plain `on`, `0440` or `22:22` stays the text that
-//! it is, as with the YAML library of Docker's command line.
+//! `granit-parser` reads the syntax. This file resolves aliases and `<<`, refuses duplicate keys,
+//! and enforces limits. A plain `on`, `0440` or `22:22` stays text, as in Docker's command line.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
-use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
+use serde_json::Value as Json;
+use shoal_api::text;
 
 use crate::at::{self, At, Error};
 use crate::budget::Budget;
-use crate::indent;
 use crate::node::{Map, NODE_BYTES, Node, Value};
 
 /// Secrets and configs have files of their own; what describes services is never so large.
@@ -29,25 +29,41 @@ const KEY_MAX: usize = 1_024;
 /// # Errors
 /// It is no YAML, has two meanings, or is too large.
 pub(crate) fn read(file: &Arc<str>, bytes: &[u8], budget: &Budget) -> Result<Node, Error> {
-    let whole = At::new(file, 0);
+    let empty = || At::new(file, 0).error("the file is empty: define services under `services:`");
+    load(file, bytes, budget)?.ok_or_else(empty)
+}
+
+/// Returns `None` for a file without content.
+fn load(file: &Arc<str>, bytes: &[u8], budget: &Budget) -> Result<Option<Node>, Error> {
     if bytes.len() > MEBIBYTES_MAX << 20 {
-        return Err(whole.error(format!(
+        return Err(At::new(file, 0).error(format!(
             "the file is larger than {MEBIBYTES_MAX} MiB: is it a Compose file? Put data in files \
              referenced by `secrets` and `configs`"
         )));
     }
     let text = at::decode(file, bytes)?;
-    let document = |text: &str| {
-        let events = Parser::new_from_str(text);
-        Reader { file, text, events, anchors: BTreeMap::new(), budget }.document()
-    };
-    let root = match document(&text) {
-        Err(error) if error.what.contains(indent::COMPLAINT) => {
-            document(&indent::repaired(&text).ok_or(error)?)
+    let events = Parser::new_from_str(&text);
+    Reader { file, text: &text, events, anchors: BTreeMap::new(), budget }.document()
+}
+
+/// Loads another kind of YAML or JSON file, within the limits for Compose files. Every scalar
+/// becomes a string, and keys with an empty value are omitted.
+///
+/// # Errors
+/// The file is invalid, ambiguous or too large.
+pub fn yaml_to_json(file: &str, bytes: &[u8]) -> Result<Json, Error> {
+    fn convert(node: Node) -> Json {
+        match node.value {
+            Value::Null => Json::Null,
+            Value::Text(text) => text.into(),
+            Value::List(items) => items.into_iter().map(convert).collect(),
+            Value::Map(map) => {
+                let entries = map.into_iter().map(|(key, node)| (key, convert(node)));
+                entries.filter(|(_, value)| !value.is_null() && value != "").collect()
+            }
         }
-        root => root,
-    };
-    root?.ok_or_else(|| whole.error("the file is empty: define services under `services:`"))
+    }
+    Ok(load(&file.into(), bytes, &Budget::default())?.map_or(Json::Null, convert))
 }
 
 struct Reader<'t> {
@@ -69,8 +85,8 @@ impl<'t> Reader<'t> {
     fn next(&mut self) -> Result<(Event<'t>, At), Error> {
         match self.events.next_event() {
             Some(Ok((event, span))) => Ok((event, At::new(self.file, span.start.line()))),
-            Some(Err(error)) => Err(fault(self.file, self.text, &error)),
-            None => Ok((Event::StreamEnd, At::new(self.file, 0))),
+            Some(Err(error)) => Err(syntax_error(self.file, self.text, &error)),
+            None => Ok((Event::stream_end(), At::new(self.file, 0))),
         }
     }
 
@@ -80,11 +96,8 @@ impl<'t> Reader<'t> {
         loop {
             let (event, at) = self.next()?;
             match event {
-                Event::StreamEnd => return Ok(root),
-                Event::Nothing
-                | Event::StreamStart
-                | Event::DocumentStart(_)
-                | Event::DocumentEnd => {}
+                Event::StreamEnd { .. } => return Ok(root),
+                event if !event.is_node() => {}
                 event => {
                     let node = self.node(event, at, 0)?;
                     if node.value == Value::Null {
@@ -108,8 +121,8 @@ impl<'t> Reader<'t> {
             return Err(too_deep());
         }
         let (anchor, value) = match event {
-            Event::Alias(anchor) => {
-                let Some(anchored) = self.anchors.get(&anchor) else {
+            Event::Alias { anchor_id, .. } => {
+                let Some(anchored) = self.anchors.get(&anchor_id) else {
                     return Err(at.error("an alias refers to itself"));
                 };
                 if depth + anchored.height > DEPTH_MAX {
@@ -118,22 +131,22 @@ impl<'t> Reader<'t> {
                 self.budget.take(anchored.bytes, &at)?;
                 return Ok(Node { at, value: anchored.node.value.clone() });
             }
-            Event::Scalar(text, style, anchor, tag) => {
-                (anchor, scalar(text, style, tag.as_deref(), &at)?)
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                (anchor_id, scalar(value, style, tag.as_deref(), &at)?)
             }
-            Event::SequenceStart(anchor, tag) => {
-                known(tag.as_deref(), &["seq"], &at)?;
+            Event::SequenceStart { anchor_id, tag, .. } => {
+                check_tag(tag.as_deref(), &["seq"], &at)?;
                 let mut items = Vec::new();
                 loop {
                     match self.next()? {
-                        (Event::SequenceEnd, _) => break (anchor, Value::List(items)),
+                        (Event::SequenceEnd { .. }, _) => break (anchor_id, Value::List(items)),
                         (event, at) => items.push(self.node(event, at, depth + 1)?),
                     }
                 }
             }
-            Event::MappingStart(anchor, tag) => {
-                known(tag.as_deref(), &["map"], &at)?;
-                (anchor, Value::Map(self.map(depth)?))
+            Event::MappingStart { anchor_id, tag, .. } => {
+                check_tag(tag.as_deref(), &["map"], &at)?;
+                (anchor_id, Value::Map(self.map(depth)?))
             }
             _ => return Err(at.error("unexpected end of file")),
         };
@@ -154,9 +167,9 @@ impl<'t> Reader<'t> {
         loop {
             let (event, at) = self.next()?;
             let (key, is_merge) = match event {
-                Event::MappingEnd => break,
-                Event::Scalar(key, style, ..) => {
-                    let is_merge = style == ScalarStyle::Plain && key == "<<";
+                Event::MappingEnd { .. } => break,
+                Event::Scalar { value: key, style, .. } => {
+                    let is_merge = matches!(style, ScalarStyle::Plain { .. }) && key == "<<";
                     (key.into_owned(), is_merge)
                 }
                 _ => {
@@ -216,11 +229,11 @@ fn scalar(
     tag: Option<&Tag>,
     at: &At,
 ) -> Result<Value, Error> {
-    known(tag, &["str", "int", "float", "bool", "null"], at)?;
+    check_tag(tag, &["str", "int", "float", "bool", "null"], at)?;
     let is_null = match tag {
-        Some(tag) => tag.suffix == "null",
+        Some(tag) => tag.suffix() == "null",
         None => {
-            style == ScalarStyle::Plain
+            matches!(style, ScalarStyle::Plain { .. })
                 && matches!(text.as_ref(), "" | "~" | "null" | "Null" | "NULL")
         }
     };
@@ -228,32 +241,43 @@ fn scalar(
 }
 
 /// Refuses tags that would change what follows them, such as `!reset`.
-fn known(tag: Option<&Tag>, suffixes: &[&str], at: &At) -> Result<(), Error> {
+fn check_tag(tag: Option<&Tag>, suffixes: &[&str], at: &At) -> Result<(), Error> {
     match tag {
-        Some(tag) if !tag.is_yaml_core_schema() || !suffixes.contains(&tag.suffix.as_str()) => {
+        Some(tag) if !tag.core_suffix().is_some_and(|suffix| suffixes.contains(&suffix)) => {
             Err(at.error(format!("the tag '{tag}' is not supported: omit it")))
         }
         _ => Ok(()),
     }
 }
 
-/// The parser's words, and what mostly helps.
-fn fault(file: &Arc<str>, text: &str, error: &ScanError) -> Error {
-    let (info, line) = (error.info(), error.marker().line());
-    // The parser notices it at the next line, too.
-    let near = text.lines().skip(line.saturating_sub(2)).take(2);
-    let help = if near.into_iter().any(|line| line.contains('\u{a0}')) {
-        "a space near this line is a no-break space, as copied from a web page: retype it"
-    } else if info.contains("tab") {
-        "indent with spaces: YAML does not allow tabs"
-    } else if info.contains("anchor") || info.contains("alias") {
-        "define it before with &NAME, or put the text in quotes"
-    } else if info.contains("mapping values are not allowed") {
-        "the line is indented too far, or its value contains ': ' and needs quotes"
-    } else {
-        "check the indentation and quoting of this line and the previous one"
+/// Adds the most likely remedy to the parser's error.
+fn syntax_error(file: &Arc<str>, text: &str, error: &ScanError) -> Error {
+    let (kind, line) = (error.kind(), error.marker().line());
+    // The parser may notice an invisible character only on the next line.
+    let mut nearby = text::lines(text).skip(line.saturating_sub(2)).take(2);
+    let remedy = match kind {
+        _ if nearby.any(|(_, line)| line.contains('\u{a0}')) => {
+            "a space near this line is a no-break space, as copied from a web page: retype it"
+        }
+        ErrorKind::TabNotAllowed
+        | ErrorKind::TabInBlockIndentation
+        | ErrorKind::TabInIndentation
+        | ErrorKind::TabInPlainScalar
+        | ErrorKind::TabAtBlockScalarStart => "indent with spaces: YAML does not allow tabs",
+        ErrorKind::UnknownAnchor | ErrorKind::MissingAnchorOrAliasName => {
+            "define it before with &NAME, or put the text in quotes"
+        }
+        ErrorKind::MappingValueNotAllowed => {
+            "the line is indented too far, or its value contains ': ' and needs quotes"
+        }
+        ErrorKind::ExpectedFlowMappingSeparator | ErrorKind::ExpectedFlowSequenceSeparator => {
+            "add the missing comma, or close the [ or { on this line or above"
+        }
+        ErrorKind::CommentNotSeparated => "put a space before the #",
+        ErrorKind::PlainScalarStartsWithDashFlowIndicator => "put the - in quotes",
+        _ => "check the indentation and quoting of this line and the previous one",
     };
-    At::new(file, line).error(format!("invalid YAML ({info}): {help}"))
+    At::new(file, line).error(format!("invalid YAML ({kind}): {remedy}"))
 }
 
 #[cfg(test)]
@@ -281,6 +305,7 @@ mod tests {
         check("\u{feff}a: 1\r\nb:\r\n  - x\r\n", "a: 1\nb:\n  - x\n");
         let wide: Vec<u8> = "\u{feff}a: é\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
         check(wide, "a: \"é\"\n");
+        check("a: 1\rb:\r  - x\r", "a: 1\nb:\n  - x\n");
         check("---\na: 1\n---\n", "a: 1\n");
         check("a: 1\n...\n", "a: 1\n");
     }
@@ -296,8 +321,10 @@ mod tests {
         );
         check("a:\n  b: 'x''\nz'\n", &crate::print::yaml(&parsed("a: {b: \"x' z\"}").unwrap()));
         refused("a:\n  b: [\n  ]\n  b: 1\n", "f.yml:4: duplicate key 'b', also on line 2");
-        // A bracket that does not end is told where it is first missed.
-        refused("a:\n  b: [x,\n  c: 1\nd: 1\n", "f.yml:3: invalid YAML (");
+        // Line 3 is a valid item of the list, so the missing bracket shows on line 4.
+        let unclosed = parsed("a:\n  b: [x,\n  c: 1\nd: 1\n").unwrap_err();
+        assert!(unclosed.starts_with("f.yml:4: invalid YAML ("), "{unclosed}");
+        assert!(unclosed.ends_with("close the [ or { on this line or above"), "{unclosed}");
     }
 
     #[test]
@@ -330,6 +357,15 @@ mod tests {
         refused("a: {{.Node.Hostname}}\n", "f.yml:1: a key must be a scalar");
         let copied = parsed("a:\n\u{a0}\u{a0}b: 1\nc:\u{a0}2\nd: 1\n").unwrap_err();
         assert!(copied.contains("is a no-break space"), "{copied}");
+        for (text, remedy) in [
+            ("a: [x]# c", "put a space before the #"),
+            ("a: [cat, -]", "put the - in quotes"),
+            ("a: b: c", "its value contains ': ' and needs quotes"),
+            ("a: *b", "or put the text in quotes"),
+        ] {
+            let error = parsed(text).unwrap_err();
+            assert!(error.ends_with(remedy), "{error}");
+        }
         refused("a: b: c\n", "f.yml:1: invalid YAML (");
         refused("a: *b\n", "f.yml:1: invalid YAML (");
         refused("a: !reset null\n", "f.yml:1: the tag '!reset' is not supported");

@@ -33,6 +33,8 @@ const TABLE: [(&str, &[&str]); 30] = [
             "shoal-routing",
             "shoal-transport",
             "shoal-shim",
+            // Only for its YAML loader, which reads CDI specs.
+            "shoal-stack",
             "shoal-images",
             "shoal-proxy",
             "shoal-identity",

@@ -8,7 +8,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use saphyr_parser::{Event, Parser};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -89,32 +88,9 @@ pub(in crate::executor) fn find(
 }
 
 fn read(path: &Path) -> Result<Spec, Box<dyn std::error::Error>> {
-    let text = fs::read_to_string(path)?;
-    // Open collections, each with its items; a mapping's keys and values alternate.
-    let mut open: Vec<Vec<Value>> = vec![Vec::new()];
-    for event in Parser::new_from_str(text.trim_start_matches('\u{feff}')) {
-        let value = match event?.0 {
-            // Numbers stay text, since a device may be named 0.
-            Event::Scalar(text, ..) => Value::String(text.into_owned()),
-            Event::SequenceStart(..) | Event::MappingStart(..) => {
-                open.push(Vec::new());
-                continue;
-            }
-            Event::SequenceEnd => Value::Array(open.pop().unwrap_or_default()),
-            Event::MappingEnd => {
-                let mut items = open.pop().unwrap_or_default().into_iter();
-                let pair = || Some((items.next()?.as_str()?.to_owned(), items.next()?));
-                let is_set = |(_, value): &(String, Value)| value != "" && value != "null";
-                Value::Object(std::iter::from_fn(pair).filter(is_set).collect())
-            }
-            Event::Alias(_) => return Err("YAML aliases are not supported".into()),
-            _ => continue,
-        };
-        if let Some(items) = open.last_mut() {
-            items.push(value);
-        }
-    }
-    Ok(serde_json::from_value(open.concat().into_iter().next().unwrap_or_default())?)
+    // Numbers stay text, since a device may be named 0.
+    let spec = shoal_stack::yaml_to_json(&path.to_string_lossy(), &fs::read(path)?)?;
+    Ok(serde_json::from_value(spec)?)
 }
 
 #[cfg(test)]
