@@ -1,72 +1,123 @@
-//! Files of variables: `.env` beside the Compose file, and those that services name by `env_file`.
+//! Reads files of variables: `.env`, a service's `env_file`, and `--env-file`.
 //!
-//! The first is for the command line and is written as for a shell: quotes, `export`, comments
-//! behind values, other variables. The second is for the tasks and is taken as it stands, quotes
-//! included, as `docker stack deploy` takes it.
+//! All have one `NAME=value` on each line, and differ only in the [`Syntax`] of their values.
 //!
 //! Source: compose-spec, 05-services.md, "`env_file` format"; `docker/cli`, pkg/kvfile.
 
 use std::sync::Arc;
 
-use crate::at::{At, Error};
+use shoal_api::text;
+
+use crate::at::{self, At, Error, Note};
 use crate::budget::Budget;
 use crate::interpolate::Variables;
+
+/// How the values of a file are written.
+#[derive(Clone, Copy, PartialEq)]
+enum Syntax {
+    /// `.env` allows quotes, `export`, trailing comments and references to other variables.
+    Shell,
+    /// In a file for tasks, the value is the rest of the line, including any quotes, as in Docker.
+    Literal,
+}
+
+/// One variable of a file.
+#[derive(Debug)]
+pub struct EnvEntry {
+    /// The variable's name.
+    pub name: String,
+    /// This is `None` for a name alone, which takes its value from the user's environment.
+    pub value: Option<String>,
+    pub(crate) at: At,
+}
+
+impl EnvEntry {
+    /// Warns if a literal value keeps something that a shell would remove. The warning does not
+    /// quote the value, which may be a password.
+    #[must_use]
+    pub fn warning(&self) -> Option<Note> {
+        let (name, kept) = (&self.name, kept_syntax(self.value.as_ref()?)?);
+        Some(self.at.note(format!("the value of {name} includes {kept}, as it does in Docker")))
+    }
+}
+
+/// Reads a file for tasks, whose values are literal.
+///
+/// # Errors
+/// The file is not text, or a line has an invalid name.
+pub fn read_env_file(file: &Arc<str>, bytes: &[u8]) -> Result<Vec<EnvEntry>, Error> {
+    parse(file, bytes, Syntax::Literal)
+}
 
 /// Adds the variables of `.env`.
 ///
 /// # Errors
-/// A line has no name or quotes that do not end, or the values exceed the budget.
+/// The file is not text, a line has an invalid name or an unterminated quote, or the values exceed
+/// the budget.
 pub(crate) fn read(
     file: &Arc<str>,
-    text: &str,
+    bytes: &[u8],
     variables: &mut Variables<'_>,
     budget: &Budget,
 ) -> Result<(), Error> {
-    let (mut rest, mut number) = (text, 0);
-    while !rest.is_empty() {
-        number += 1;
-        let (mut at, here) = (At::new(file, number), rest);
-        let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
-        rest = after;
-        let line = line.trim();
+    for EnvEntry { name, value, mut at } in parse(file, bytes, Syntax::Shell)? {
+        let value = variables.interpolate(&value.unwrap_or_default(), &mut at)?;
+        budget.take(value.len(), &at)?;
+        variables.add(&name, value, at);
+    }
+    Ok(())
+}
+
+fn parse(file: &Arc<str>, bytes: &[u8], syntax: Syntax) -> Result<Vec<EnvEntry>, Error> {
+    let text = at::decode(file, bytes)?;
+    let (mut lines, mut entries) = (text::lines(&text), Vec::new());
+    while let Some((number, line)) = lines.next() {
+        let (at, line) = (At::new(file, number), line.trim_start());
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        // A name alone takes its value from the environment, which is asked first anyway.
-        let Some((name, value)) = line.split_once('=') else { continue };
-        let name = name.strip_prefix("export ").unwrap_or(name).trim();
+        let (name, value) = match (line.split_once('='), syntax) {
+            (None, Syntax::Literal) => (line, None),
+            (Some((name, value)), Syntax::Literal) => (name, Some(value.to_owned())),
+            // A name alone adds nothing, because the environment is consulted first anyway.
+            (None, Syntax::Shell) => continue,
+            (Some((name, value)), Syntax::Shell) => {
+                let name = name.strip_prefix("export ").unwrap_or(name).trim();
+                let unterminated = || at.error(format!("unterminated quote in {name}"));
+                (name, Some(shell_value(value, &mut lines).ok_or_else(unterminated)?))
+            }
+        };
         if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(
                 at.error(format!("'{name}' is not a valid variable name: write NAME=value"))
             );
         }
-        let value = match value.trim_start().chars().next().filter(|c| ['"', '\''].contains(c)) {
-            Some(quote) => {
-                // It may have several lines.
-                let inner = here.split_once('=').and_then(|(_, value)| value.split_once(quote));
-                let inner = inner.map_or("", |(_, inner)| inner);
-                let end = end(inner, quote)
-                    .ok_or_else(|| at.error(format!("unterminated quote in {name}")))?;
-                number += inner[..end].matches('\n').count();
-                rest = inner[end..].split_once('\n').map_or("", |(_, after)| after);
-                let value = inner[..end].replace("\r\n", "\n");
-                match quote {
-                    '"' => variables.interpolate(&unescaped(&value), &mut at),
-                    _ => Ok(value),
-                }
-            }
-            None => {
-                variables.interpolate(value.split(" #").next().unwrap_or_default().trim(), &mut at)
-            }
-        }?;
-        budget.take(value.len(), &at)?;
-        variables.add(name, value, at);
+        entries.push(EnvEntry { name: name.to_owned(), value, at });
     }
-    Ok(())
+    Ok(entries)
 }
 
-/// Where the quotes end.
-fn end(text: &str, quote: char) -> Option<usize> {
+/// Removes quotes or a trailing comment, and returns the text to interpolate. A quoted value may
+/// continue on the following lines. Returns `None` if its quote is never closed.
+fn shell_value<'t>(
+    value: &'t str,
+    following: &mut impl Iterator<Item = (usize, &'t str)>,
+) -> Option<String> {
+    let Some((quote @ ("\"" | "'"), mut line)) = value.trim_start().split_at_checked(1) else {
+        return Some(value.split(" #").next()?.trim().to_owned());
+    };
+    let mut quoted = String::new();
+    loop {
+        if let Some(end) = closing_quote(line, quote.chars().next()?) {
+            quoted += &line[..end];
+            return Some(if quote == "'" { quoted.replace('$', "$$") } else { unescape(&quoted) });
+        }
+        quoted.extend([line, "\n"]);
+        line = following.next()?.1;
+    }
+}
+
+fn closing_quote(text: &str, quote: char) -> Option<usize> {
     let mut escaped = false;
     text.char_indices().find_map(|(at, c)| {
         if c == quote && !escaped {
@@ -77,7 +128,7 @@ fn end(text: &str, quote: char) -> Option<usize> {
     })
 }
 
-fn unescaped(text: &str) -> String {
+fn unescape(text: &str) -> String {
     let mut out = String::new();
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -89,7 +140,7 @@ fn unescaped(text: &str) -> String {
             Some('n') => out.push('\n'),
             Some('r') => out.push('\r'),
             Some('t') => out.push('\t'),
-            // Two of them are one that begins no variable.
+            // Interpolation turns `$$` into a literal dollar sign.
             Some('$') => out.push_str("$$"),
             Some(c @ ('"' | '\\')) => out.push(c),
             Some(c) => out.extend(['\\', c]),
@@ -99,37 +150,8 @@ fn unescaped(text: &str) -> String {
     out
 }
 
-/// Reads a file that a service names: name, value where there is one, and place.
-///
-/// # Errors
-/// A line has no name, or a blank in it.
-pub(crate) fn lines(
-    file: &Arc<str>,
-    text: &str,
-) -> Result<Vec<(String, Option<String>, At)>, Error> {
-    let mut entries = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let (at, line) = (At::new(file, number + 1), line.trim_start());
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let (name, value) = match line.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (line, None),
-        };
-        if name.is_empty() || name.contains(char::is_whitespace) {
-            return Err(
-                at.error(format!("'{name}' is not a valid variable name: write NAME=value"))
-            );
-        }
-        entries.push((name.to_owned(), value, at));
-    }
-    Ok(entries)
-}
-
-/// What a shell or Compose would take off a value, and a file for tasks keeps.
-#[must_use]
-pub fn surprise(value: &str) -> Option<&'static str> {
+/// Describes the part of a literal value that a shell would remove.
+fn kept_syntax(value: &str) -> Option<&'static str> {
     if value.starts_with(['"', '\'']) {
         Some("its quotes")
     } else if value.contains(" #") || value.contains("\t#") {
@@ -147,7 +169,7 @@ mod tests {
 
     fn dotenv(text: &str) -> Result<Variables<'static>, String> {
         let mut variables = Variables::new(&|name| (name == "HOME").then(|| "/root".to_owned()));
-        read(&Arc::from(".env"), text, &mut variables, &Budget::default())
+        read(&Arc::from(".env"), text.as_bytes(), &mut variables, &Budget::default())
             .map_err(|error| error.to_string())?;
         Ok(variables)
     }
@@ -210,18 +232,18 @@ mod tests {
             ("#fff", None),
             ("{\"it's\": \"a#b\"}", None),
         ] {
-            assert_eq!(surprise(value), expected, "{value}");
+            assert_eq!(kept_syntax(value), expected, "{value}");
         }
     }
 
     #[test]
     fn a_file_for_tasks_is_taken_as_it_stands() {
         let file = Arc::from("web.env");
-        let read = lines(&file, "A=\"1\" # x\r\n # y\n  B\nC= $A\n").unwrap();
+        let read = read_env_file(&file, b"A=\"1\" # x\r\n # y\r  B\nC= $A\n").unwrap();
         let read: Vec<_> =
-            read.iter().map(|(n, v, at)| (n.as_str(), v.as_deref(), at.line())).collect();
+            read.iter().map(|it| (it.name.as_str(), it.value.as_deref(), it.at.line())).collect();
         assert_eq!(read, [("A", Some("\"1\" # x"), 1), ("B", None, 3), ("C", Some(" $A"), 4)]);
-        let error = lines(&file, "A B=1").unwrap_err().to_string();
+        let error = read_env_file(&file, b"A B=1").unwrap_err().to_string();
         assert_eq!(error, "web.env:1: 'A B' is not a valid variable name: write NAME=value");
     }
 
@@ -230,7 +252,7 @@ mod tests {
         let environment = |name: &str| (name == "OWN").then(|| "/srv".to_owned());
         let (mut variables, file) = (Variables::new(&environment), Arc::from(".env"));
         let text = "DATA=$ROOT/data\nOWN=$ROOT/own\nWHOLE=/srv\nEMPTY=$ROOT\n";
-        read(&file, text, &mut variables, &Budget::default()).unwrap();
+        read(&file, text.as_bytes(), &mut variables, &Budget::default()).unwrap();
         let lacking = |text: &str| {
             let mut at = At::new(&file, 1);
             variables.interpolate(text, &mut at).unwrap();

@@ -11,9 +11,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::at::{self, At, Error, Note};
+use crate::at::{At, Error, Note};
 use crate::budget::Budget;
-use crate::dotenv;
+use crate::dotenv::{EnvEntry, read_env_file};
 use crate::fields::{Fields, ignored};
 use crate::host_context::HostContext;
 use crate::interpolate::Variables;
@@ -304,14 +304,12 @@ fn env_file(node: &Node, what: &str, origin: &Origin<'_>, to: &mut Map) -> Resul
             .error("the file is larger than 1 MiB, the limit for an environment file"));
     }
     origin.budget.take(bytes.len(), &node.at)?;
-    let text = at::decode(&file, &bytes)?;
-    for (name, value, at) in dotenv::lines(&file, &text)? {
-        origin.budget.take(NODE_BYTES, &at)?;
-        if let Some(kept) = value.as_deref().and_then(dotenv::surprise) {
-            // Without the value, which may be a password.
-            let note = format!("the value of {name} includes {kept}, as it does in Docker");
-            origin.note(at.note(note));
+    for entry in read_env_file(&file, &bytes)? {
+        origin.budget.take(NODE_BYTES, &entry.at)?;
+        if let Some(warning) = entry.warning() {
+            origin.note(warning);
         }
+        let EnvEntry { name, value, at } = entry;
         // A name alone stands for the variable of the user's environment, if there is one.
         let value = if value.is_some() { value } else { origin.variable(&name, &at)? };
         if let Some(value) = value {

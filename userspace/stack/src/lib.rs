@@ -44,7 +44,7 @@ mod volumes;
 mod yaml;
 
 pub use at::{At, Error, Note};
-pub use dotenv::surprise;
+pub use dotenv::{EnvEntry, read_env_file};
 pub use host_context::HostContext;
 pub use names::{IMAGE_LABEL, NAMESPACE_LABEL, check_name};
 pub use objects::{File, Network, Origin};

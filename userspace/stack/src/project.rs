@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::at::{self, At, Error, Note};
+use crate::at::{At, Error, Note};
 use crate::budget::Budget;
 use crate::fields::Fields;
 use crate::forms::{self, Origin};
@@ -161,7 +161,7 @@ impl<'a> Loader<'a> {
                 if bytes.len() as u64 >= FILE_MAX {
                     return Err(At::new(&name, 0).error("the file is larger than 4 MiB"));
                 }
-                dotenv::read(&name, &at::decode(&name, &bytes)?, &mut variables, &budget)?;
+                dotenv::read(&name, &bytes, &mut variables, &budget)?;
             }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
             }

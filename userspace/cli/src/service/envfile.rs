@@ -1,12 +1,10 @@
-//! `--env-file`: variables of a file, one `NAME=VALUE` a line; a line that begins with `#` is a
-//! comment.
+//! Reads the file of `--env-file`, which has the syntax of a Compose service's `env_file`.
 
 use std::path::Path;
 
-use shoal_api::text;
-use shoal_stack::surprise;
+use shoal_stack::{EnvEntry, read_env_file};
 
-/// Reads the lines that say something. `NAME` alone takes its value where it is used.
+/// Returns each variable as `NAME=VALUE`, or as `NAME` if it takes its value where it is used.
 ///
 /// # Errors
 /// The file cannot be read, or a line has no name or a blank in it.
@@ -14,25 +12,13 @@ pub fn read(path: &Path) -> anyhow::Result<Vec<String>> {
     let shown = path.display();
     let bytes = std::fs::read(path)
         .map_err(|error| anyhow::anyhow!("cannot read the environment file {shown}: {error}"))?;
-    let text = text::decode(&bytes).map_err(|error| anyhow::anyhow!("{shown}, {error}"))?;
     let mut entries = Vec::new();
-    for (number, line) in text.lines().enumerate() {
-        let line = line.trim_start();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
+    for entry in read_env_file(&shown.to_string().into(), &bytes)? {
+        if let Some(warning) = entry.warning() {
+            eprintln!("WARNING: {warning}.");
         }
-        let name = line.split('=').next().unwrap_or_default();
-        let at = format!("{shown}, line {}", number + 1);
-        anyhow::ensure!(!name.is_empty(), "{at}: no variable name in '{line}'");
-        anyhow::ensure!(
-            !name.contains(char::is_whitespace),
-            "{at}: variable '{name}' contains whitespaces"
-        );
-        if let Some(what) = line.split_once('=').and_then(|(_, value)| surprise(value)) {
-            // Without the value, which may be a password.
-            eprintln!("WARNING: {at}: the value of {name} includes {what}, as it does in Docker.");
-        }
-        entries.push(line.to_owned());
+        let EnvEntry { name, value, .. } = entry;
+        entries.push(value.map(|value| format!("{name}={value}")).unwrap_or(name));
     }
     Ok(entries)
 }
@@ -50,10 +36,8 @@ mod tests {
             read(&path).map_err(|error| error.to_string().replace(path.to_str().unwrap(), "FILE"))
         };
         assert_eq!(check("\u{feff}A=b c\n\n # x\n  B\n").unwrap(), ["A=b c", "B"]);
-        assert_eq!(check("A=1\n=x\n").unwrap_err(), "FILE, line 2: no variable name in '=x'");
-        assert_eq!(
-            check("A b=1").unwrap_err(),
-            "FILE, line 1: variable 'A b' contains whitespaces"
-        );
+        let invalid = "is not a valid variable name: write NAME=value";
+        assert_eq!(check("A=1\n=x\n").unwrap_err(), format!("FILE:2: '' {invalid}"));
+        assert_eq!(check("A b=1").unwrap_err(), format!("FILE:1: 'A b' {invalid}"));
     }
 }
