@@ -107,7 +107,7 @@ pub fn digest(der: &[u8]) -> [u8; 32] {
 /// SHA-256 of a certificate in hex.
 #[must_use]
 pub fn digest_hex(der: &[u8]) -> String {
-    digest(der).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest(der))
 }
 
 /// An instant for users: `2026-11-21T12:31:38Z`.

@@ -1,6 +1,6 @@
 //! SHA-256 of content, by which images, their configurations and their layers are known.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::io::{self, Read};
 
 use serde::{Deserialize, Serialize};
@@ -44,11 +44,7 @@ impl Digest {
 
     /// The digest of all that a hasher was given.
     pub(crate) fn finish(hasher: Sha256) -> Self {
-        let mut text = ALGORITHM.to_owned();
-        for byte in hasher.finalize() {
-            write!(text, "{byte:02x}").expect("a string takes all");
-        }
-        Self(text)
+        Self(format!("{ALGORITHM}{}", hex::encode(hasher.finalize())))
     }
 
     /// With the algorithm's name.

@@ -87,7 +87,7 @@ pub async fn connect_with_token(
     let mut config =
         verify::client().with_custom_certificate_verifier(pinned).with_no_client_auth();
     verify::tune_client(&mut config);
-    let expected = token.root_digest.iter().map(|byte| format!("{byte:02x}")).collect();
+    let expected = hex::encode(token.root_digest);
     Dialer::new(addr, dial, Trust::Token { config: Arc::new(config), expected })?.channel().await
 }
 

@@ -15,7 +15,8 @@ pub const DIGEST_LENGTH: usize = 50;
 /// one.
 #[must_use]
 pub fn compose(root_digest_hex: &str, secret: &str) -> Option<String> {
-    Some(format!("{PREFIX}{}-{secret}", digest_text(&from_hex(root_digest_hex)?)))
+    let digest = hex::FromHex::from_hex(root_digest_hex).ok()?;
+    Some(format!("{PREFIX}{}-{secret}", digest_text(&digest)))
 }
 
 /// The secret in a token; `None` if the text is not a token.
@@ -43,17 +44,6 @@ pub fn digest_text(digest: &[u8; 32]) -> String {
         *digit = DIGITS[rest];
     }
     text.iter().copied().map(char::from).collect()
-}
-
-fn from_hex(hex: &str) -> Option<[u8; 32]> {
-    if hex.len() != 64 || !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut bytes = [0; 32];
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(hex.get(at * 2..at * 2 + 2)?, 16).ok()?;
-    }
-    Some(bytes)
 }
 
 #[cfg(test)]
