@@ -91,19 +91,17 @@ pub async fn connect_with_token(
     Dialer::new(addr, dial, Trust::Token { config: Arc::new(config), expected })?.channel().await
 }
 
-/// Connects to a web server, a CA of the operator's for example, and shows it this node's
-/// certificate when it asks. It speaks HTTP/1.1.
+/// Returns the TLS settings for HTTP/1.1 to a web server, such as an external CA. The client
+/// presents this node's certificate if the server requests one.
 ///
-/// * `roots_pem` - what to trust; `None` trusts the cluster's roots.
+/// * `roots_pem` - the roots to trust; `None` trusts the cluster's roots.
 ///
 /// # Errors
-/// [`HttpsError`]: the roots cannot be read, or the server is not reached or not trusted.
-pub async fn https(
+/// The roots cannot be read.
+pub fn https_config(
     credentials: &Credentials,
-    addr: &str,
     roots_pem: Option<&str>,
-    dial: &Dial,
-) -> Result<Stream, HttpsError> {
+) -> Result<ClientConfig, CredentialsError> {
     let held = credentials.held();
     let trusted = match roots_pem {
         Some(pem) => roots(pem)?.0,
@@ -114,19 +112,7 @@ pub async fn https(
         verify::client().with_root_certificates(trusted).with_client_cert_resolver(Arc::new(own));
     verify::tune_client(&mut config);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    let dialer = Dialer::new(addr, dial, Trust::Web(Arc::new(config)))?;
-    Ok(dialer.dial().await?)
-}
-
-/// Why a web server is not reached.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HttpsError {
-    /// The roots for it cannot be used.
-    #[error(transparent)]
-    Roots(#[from] CredentialsError),
-    /// It is not there, or not trusted.
-    #[error(transparent)]
-    Dial(#[from] DialError),
+    Ok(config)
 }
 
 /// Whom to believe, and what to show.
@@ -139,7 +125,6 @@ enum Trust {
         /// The digest, in hex.
         expected: String,
     },
-    Web(Arc<ClientConfig>),
 }
 
 /// Makes connections to one address.
@@ -242,18 +227,10 @@ impl Dialer {
         let (config, expected) = match &self.trust {
             Trust::Member(credentials) => (Arc::clone(&credentials.held().client), None),
             Trust::Token { config, expected } => (Arc::clone(config), Some(expected.as_str())),
-            Trust::Web(config) => (Arc::clone(config), None),
         };
         let failed = |error| DialError::handshake(&self.addr, expected, &error);
-        let name = match &self.trust {
-            Trust::Web(_) => ServerName::try_from(self.host.clone())
-                .map_err(|_| DialError::Address { addr: self.addr.clone() })?,
-            _ => ServerName::try_from(MANAGER).expect("the manager's name is a DNS name"),
-        };
+        let name = ServerName::try_from(MANAGER).expect("the manager's name is a DNS name");
         let tls = TlsConnector::from(config).connect(name, tcp).await.map_err(failed)?;
-        if matches!(self.trust, Trust::Web(_)) {
-            return Ok(Stream::new(tls));
-        }
         if tls.get_ref().1.alpn_protocol() != Some(ALPN) {
             let reason = "it does not support HTTP/2".into();
             return Err(DialError::NotShoal { addr: self.addr.clone(), reason });

@@ -28,7 +28,7 @@ mod worker_connections;
 
 pub use accept::{Accepting, Incoming, Peer, Stale, accept};
 pub use credentials::Credentials;
-pub use dial::{Dial, HttpsError, connect, connect_with_token, https, lazy};
+pub use dial::{Dial, connect, connect_with_token, https_config, lazy};
 pub use error::{DialError, Refusal, dial_error};
 pub use handshakes::{Handshake, HandshakeError, Handshakes};
 pub use serve::serve;

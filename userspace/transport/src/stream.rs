@@ -30,11 +30,6 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// For a server that does not speak first.
-    pub(crate) fn new(tls: TlsStream<TcpStream>) -> Self {
-        Self { tls, head: Vec::new(), taken: 0, manager: None }
-    }
-
     /// Waits for the server's first bytes.
     pub(crate) async fn opened(mut tls: TlsStream<TcpStream>) -> io::Result<Self> {
         let mut head = vec![0; HEAD_BYTES];

@@ -7,30 +7,23 @@
 //!
 //! Source: CFSSL, doc/api/endpoint_sign.txt; `SwarmKit`, ca/external.go.
 
+use std::error::Error;
 use std::time::Duration;
 
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Bytes;
-use hyper::header::{CONTENT_TYPE, HOST};
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt as _, Limited};
+use reqwest::redirect::Policy;
+use reqwest::{Body, Client, StatusCode, Url};
 use serde::{Deserialize, Serialize};
 use shoal_api::time::Timestamp;
 use shoal_api::{ExternalCa, IssuedCertificate, RootCa};
 use shoal_identity::{Csr, Identity, VerifyError, ca, pem, role_name, verify_issued};
-use shoal_transport::{Credentials, Dial, HttpsError, https};
+use shoal_transport::{Credentials, https_config};
 
 /// For the whole of one question, as `SwarmKit` has it: a joining node waits for it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A signer may be far away, unlike the cluster's managers.
-const DIAL: Dial = Dial {
-    connect_timeout: Duration::from_secs(2),
-    handshake_timeout: Duration::from_secs(2),
-    keepalive_interval: Duration::from_secs(1),
-    keepalive_timeout: Duration::from_secs(2),
-    keepalive_while_idle: false,
-};
+/// The limit for connecting, including the TLS handshake. A signer may be far away.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Longer answers are not read: a certificate takes less than 2 KiB.
 const MAX_ANSWER: usize = 64 << 10;
@@ -49,7 +42,7 @@ pub(crate) enum ExternalCaError {
     Url { url: String },
     /// Not there, or not trusted.
     #[error("external CA {url} cannot be reached: {cause}")]
-    Unreachable { url: String, cause: HttpsError },
+    Unreachable { url: String, cause: String },
     /// No answer in time.
     #[error("external CA {url} did not respond within {} s", TIMEOUT.as_secs())]
     Timeout { url: String },
@@ -151,7 +144,7 @@ async fn ask(
     identity: &Identity,
 ) -> Result<String, ExternalCaError> {
     let url = || signer.url.clone();
-    let (addr, path) = split(&signer.url).ok_or_else(|| ExternalCaError::Url { url: url() })?;
+    let target = parse_url(&signer.url).ok_or_else(|| ExternalCaError::Url { url: url() })?;
     let role = role_name(identity.role);
     let name = Name { organization: &identity.cluster_id, unit: role };
     let body = SignRequest {
@@ -159,38 +152,27 @@ async fn ask(
         hosts: [role, &identity.node_id],
         subject: Subject { common_name: &identity.node_id, names: [name] },
     };
-    let body = serde_json::to_vec(&body).expect("texts can be written as JSON");
+    let unreachable =
+        |error: &dyn Error| ExternalCaError::Unreachable { url: url(), cause: root_cause(error) };
+    let broken =
+        |error: &dyn Error| ExternalCaError::Broken { url: url(), cause: root_cause(error) };
     let roots = (!signer.cacert_pem.is_empty()).then_some(signer.cacert_pem.as_str());
-    let stream = https(credentials, &addr, roots, &DIAL)
-        .await
-        .map_err(|cause| ExternalCaError::Unreachable { url: url(), cause })?;
+    let tls = https_config(credentials, roots).map_err(|error| unreachable(&error))?;
+    // The manager's certificate goes only to the configured server.
+    let client =
+        Client::builder().tls_backend_preconfigured(tls).no_proxy().redirect(Policy::none());
+    let client =
+        client.connect_timeout(CONNECT_TIMEOUT).build().map_err(|error| unreachable(&error))?;
+    let response = client.post(target).json(&body).send().await;
+    let response = response
+        .map_err(|error| if error.is_connect() { unreachable(&error) } else { broken(&error) })?;
+    let status = response.status();
+    let body = Limited::new(Body::from(response), MAX_ANSWER).collect().await;
+    read(signer, status, &body.map_err(|error| broken(&*error))?.to_bytes())
+}
 
-    let broken = |cause: String| ExternalCaError::Broken { url: url(), cause };
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| broken(error.to_string()))?;
-    let post = Request::post(path)
-        .header(HOST, addr)
-        .header(CONTENT_TYPE, "application/json")
-        .body(Full::new(Bytes::from(body)))
-        .map_err(|_| ExternalCaError::Url { url: url() })?;
-    let exchange = async {
-        let answer = sender.send_request(post).await.map_err(|error| broken(error.to_string()))?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
-        Ok((status, body.map_err(|error| broken(error.to_string()))?.to_bytes()))
-    };
-    // The connection does the work while the exchange waits; it may end before what it brought is
-    // looked at.
-    tokio::pin!(exchange);
-    let (status, body) = tokio::select! {
-        done = &mut exchange => done?,
-        ended = connection => match ended {
-            Ok(()) => exchange.await?,
-            Err(error) => return Err(broken(error.to_string())),
-        },
-    };
-    read(signer, status, &body)
+fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 fn read(signer: &ExternalCa, status: StatusCode, body: &[u8]) -> Result<String, ExternalCaError> {
@@ -230,14 +212,9 @@ fn take(
     Ok(IssuedCertificate { chain_pem, roots_pem, role: identity.role.into() })
 }
 
-/// `HOST:PORT` and what comes after it.
-fn split(url: &str) -> Option<(String, String)> {
-    let uri: Uri = url.parse().ok()?;
-    let https = uri.scheme_str() == Some("https");
-    let authority = uri.authority().filter(|it| https && !it.as_str().contains('@'))?;
-    let port = authority.port_u16().unwrap_or(443);
-    let path = uri.path_and_query().map_or("/", |path| path.as_str());
-    Some((format!("{}:{port}", authority.host()), path.to_owned()))
+/// Accepts an HTTPS URL without a user name or password.
+fn parse_url(url: &str) -> Option<Url> {
+    Url::parse(url).ok().filter(|url| url.scheme() == "https" && !url.authority().contains('@'))
 }
 
 /// One line of bearable length: it comes from another program.
