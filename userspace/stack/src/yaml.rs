@@ -273,6 +273,9 @@ fn syntax_error(file: &Arc<str>, text: &str, error: &ScanError) -> Error {
         ErrorKind::ExpectedFlowMappingSeparator | ErrorKind::ExpectedFlowSequenceSeparator => {
             "add the missing comma, or close the [ or { on this line or above"
         }
+        ErrorKind::UnexpectedCharacter { character: '`' } => {
+            "remove the ``` lines of Markdown, or put the text in quotes"
+        }
         ErrorKind::CommentNotSeparated => "put a space before the #",
         ErrorKind::PlainScalarStartsWithDashFlowIndicator => "put the - in quotes",
         _ => "check the indentation and quoting of this line and the previous one",
@@ -359,6 +362,7 @@ mod tests {
         assert!(copied.contains("is a no-break space"), "{copied}");
         for (text, remedy) in [
             ("a: [x]# c", "put a space before the #"),
+            ("```yaml\na: 1\n```", "remove the ``` lines of Markdown, or put the text in quotes"),
             ("a: [cat, -]", "put the - in quotes"),
             ("a: b: c", "its value contains ': ' and needs quotes"),
             ("a: *b", "or put the text in quotes"),
