@@ -31,6 +31,13 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     }
 }
 
+/// Decodes as [`decode`] does, but replaces invalid bytes. This suits formats such as PEM, which
+/// are ASCII except in comments, and whose parser refuses the replacement character anywhere else.
+#[must_use]
+pub fn decode_lossy(bytes: &[u8]) -> String {
+    UTF_8.decode(bytes).0.into_owned()
+}
+
 /// Splits text into lines that are numbered from 1. As in YAML, a line ends with LF, CRLF or CR.
 /// If the text ends with one of them, its last line is empty.
 pub fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {

@@ -15,14 +15,17 @@ pub fn read(path: &str) -> Result<String, String> {
     if length > BYTES_MAX {
         return Err(format!("{} is too large for a PEM file", Path::new(path).display()));
     }
-    const NOT_PEM: &str = "file contents must be in PEM format";
     let text = std::fs::read(path).map_err(|error| error.to_string())?;
-    let text = text::decode(&text).map_err(|error| format!("{NOT_PEM}: {error}"))?;
+    let text = text::decode_lossy(&text);
     let has = |begin: &str| {
         let mut lines = text.lines().map(str::trim_end);
         lines.any(|line| line.starts_with(begin) && line.ends_with("-----"))
     };
-    if has("-----BEGIN ") && has("-----END ") { Ok(text) } else { Err(NOT_PEM.to_owned()) }
+    if has("-----BEGIN ") && has("-----END ") {
+        Ok(text)
+    } else {
+        Err("file contents must be in PEM format".to_owned())
+    }
 }
 
 #[cfg(test)]
@@ -38,11 +41,7 @@ mod tests {
         std::fs::write(path, "hello").unwrap();
         assert_eq!(read(path).unwrap_err(), "file contents must be in PEM format");
         std::fs::write(path, [0xff; 8]).unwrap();
-        let cause = "line 1: the text is not UTF-8: save the file in that encoding";
-        assert_eq!(
-            read(path).unwrap_err(),
-            format!("file contents must be in PEM format: {cause}")
-        );
+        assert_eq!(read(path).unwrap_err(), "file contents must be in PEM format");
         let pem = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
         std::fs::write(path, pem).unwrap();
         assert_eq!(read(path).unwrap(), pem);

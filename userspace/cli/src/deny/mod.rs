@@ -276,7 +276,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 /// Reads a list as Spamhaus, FireHOL, `IPsum` or `DShield` publish theirs.
 fn lines(bytes: &[u8]) -> anyhow::Result<Vec<IpNetwork>> {
     let mut networks = Vec::new();
-    for (number, line) in text::lines(&text::decode(bytes)?) {
+    for (number, line) in text::lines(&text::decode_lossy(bytes)) {
         networks.extend(entry(line.trim()).with_context(|| format!("line {number}"))?);
     }
     Ok(networks)
@@ -309,15 +309,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_has_a_network_on_each_line_and_comments() {
+    fn a_file_has_a_network_on_each_line_and_comments_in_any_encoding() {
         let list = "\u{feff}; DROP\r\n192.0.2.0/24 ; SBL1\r\n\r\n 2001:db8::1 # ssh\r\n";
         let utf16: Vec<u8> = list.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for bytes in [list.as_bytes(), &utf16, b"# list\r192.0.2.0/24\r2001:db8::1"] {
+        for bytes in [list.as_bytes(), &utf16, b"# caf\xe9\n192.0.2.0/24\n2001:db8::1"] {
             let read: Vec<_> = lines(bytes).unwrap().iter().map(IpNetwork::to_string).collect();
             assert_eq!(read, ["192.0.2.0/24", "2001:db8::1/128"]);
         }
-        let latin1 = lines(b"192.0.2.0/24\n# caf\xe9").unwrap_err().to_string();
-        assert_eq!(latin1, "line 2: the text is not UTF-8: save the file in that encoding");
         for list in [
             "{\"cidr\":\"192.0.2.0/24\",\"rir\":\"arin\"}\n{\"type\":\"metadata\"}",
             "192.0.2.0/24\t4",

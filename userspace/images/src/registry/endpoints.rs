@@ -153,20 +153,20 @@ impl Own {
 fn read_pem(path: &Path) -> io::Result<String> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{name}: {error}"));
-    let text = text::decode(&fs::read(path).map_err(named)?);
-    text.map_err(|error| named(io::Error::new(io::ErrorKind::InvalidData, error)))
+    Ok(text::decode_lossy(&fs::read(path).map_err(named)?))
 }
 
 /// Certificates in PEM. As with Docker, a file without any is no reason not to ask the registry.
 fn authority(path: &Path) -> io::Result<Option<String>> {
-    let reason = match read_pem(path) {
-        Ok(pem) if pem.contains("-----BEGIN CERTIFICATE-----") => return Ok(Some(pem)),
-        Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
-        other => other.err().map(tracing::field::display),
-    };
-    let file = path.display();
-    tracing::warn!(%file, reason, "no certificate in PEM format, so it is not trusted");
-    Ok(None)
+    let pem = read_pem(path)?;
+    let is_pem = pem.contains("-----BEGIN CERTIFICATE-----");
+    if !is_pem {
+        tracing::warn!(
+            file = %path.display(),
+            "no certificate in PEM format, so it is not trusted"
+        );
+    }
+    Ok(is_pem.then_some(pem))
 }
 
 #[cfg(test)]

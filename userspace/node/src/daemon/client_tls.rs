@@ -19,7 +19,7 @@ pub fn config(dir: &Path) -> anyhow::Result<ServerConfig> {
         let path = dir.join(name);
         let bytes = std::fs::read(&path);
         let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
-        text::decode(&bytes).with_context(|| format!("cannot read {}", path.display()))
+        Ok(text::decode_lossy(&bytes))
     };
     let certificates = |name: &str| -> anyhow::Result<Vec<CertificateDer<'static>>> {
         let (path, text) = (dir.join(name), read(name)?);
