@@ -1708,9 +1708,9 @@ pub struct EncryptionReport {
 /// State of a node's data plane, as the node itself sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KernelReport {
-    /// Choices that the data plane made when it was loaded, each as `key=value`.
+    /// `dataplane` as `key=value` pairs, which is all that release 0.3.0 sends, forwards and reads.
     #[prost(string, repeated, tag = "1")]
-    pub dataplane: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    pub dataplane_pairs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Number of writes since the daemon's start that restored maps, because they differed from the
     /// plan.
     #[prost(uint64, tag = "2")]
@@ -1751,6 +1751,47 @@ pub struct KernelReport {
     /// The release of Linux, as `uname -r` prints it.
     #[prost(string, tag = "14")]
     pub kernel_release: ::prost::alloc::string::String,
+    /// Read it with `dataplane_status`, which also understands release 0.3.0.
+    #[prost(message, optional, tag = "15")]
+    pub dataplane: ::core::option::Option<DataplaneStatus>,
+}
+/// How a node's data plane is set up.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataplaneStatus {
+    /// The XDP mode of the main uplinks: `off`, `native` or `generic`. If they differ, it is a list
+    /// such as `eth0:native,eth1:off`.
+    #[prost(string, tag = "1")]
+    pub xdp: ::prost::alloc::string::String,
+    /// The daemon's setting `xdp`.
+    #[prost(string, tag = "2")]
+    pub xdp_setting: ::prost::alloc::string::String,
+    #[prost(enumeration = "TcHook", tag = "3")]
+    pub tc: i32,
+    /// The interfaces that serve published ports.
+    #[prost(string, repeated, tag = "4")]
+    pub uplinks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How responses leave the main uplinks: `tunnel` or `dsr`, or a list as in `xdp`.
+    #[prost(string, tag = "5")]
+    pub replies: ::prost::alloc::string::String,
+    /// The MTU of the data path's NIC.
+    #[prost(uint32, tag = "6")]
+    pub mtu: u32,
+    #[prost(string, tag = "7")]
+    pub vxlan_device: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "8")]
+    pub vxlan_port: u32,
+    /// The capacity of the flow table.
+    #[prost(uint32, tag = "9")]
+    pub flows_max: u32,
+    /// The version of the maps' layout.
+    #[prost(uint32, tag = "10")]
+    pub abi: u32,
+    /// The configured capacity, if the flow table gets it only at the next boot.
+    #[prost(uint32, optional, tag = "11")]
+    pub flows_max_after_reboot: ::core::option::Option<u32>,
+    /// A sentence that names each interface which has an address but serves no ports, and why.
+    #[prost(string, tag = "12")]
+    pub not_served: ::prost::alloc::string::String,
 }
 /// How a node processes the packets of one NIC.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2535,6 +2576,37 @@ impl EncryptionPhase {
             "ENCRYPTION_PHASE_PREPARE" => Some(Self::Prepare),
             "ENCRYPTION_PHASE_SEND" => Some(Self::Send),
             "ENCRYPTION_PHASE_ENFORCE" => Some(Self::Enforce),
+            _ => None,
+        }
+    }
+}
+/// How a node's TC programs are attached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum TcHook {
+    /// They are loaded, but not attached yet.
+    Detached = 0,
+    Tcx = 1,
+    Clsact = 2,
+}
+impl TcHook {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Detached => "TC_HOOK_DETACHED",
+            Self::Tcx => "TC_HOOK_TCX",
+            Self::Clsact => "TC_HOOK_CLSACT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "TC_HOOK_DETACHED" => Some(Self::Detached),
+            "TC_HOOK_TCX" => Some(Self::Tcx),
+            "TC_HOOK_CLSACT" => Some(Self::Clsact),
             _ => None,
         }
     }

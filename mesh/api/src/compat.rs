@@ -3,7 +3,7 @@
 //! They send no [`ErrorReason`], and they match these texts in what newer nodes send. So none of
 //! them may be reworded. No other module matches Shoal's own messages.
 
-use crate::{ErrorReason, KernelReport, TaskStatus, UpdateStatus};
+use crate::{ErrorReason, TaskStatus, UpdateStatus};
 
 /// Begins the message of [`ErrorReason::DataPathFamily`].
 pub const OTHER_FAMILY: &str = "all nodes need data path addresses of one IP family";
@@ -67,25 +67,5 @@ impl UpdateStatus {
     #[must_use]
     pub fn has_canary_failed(&self) -> bool {
         self.reason() == ErrorReason::CanaryFailed || self.message.starts_with(CANARY_ROLLED_BACK)
-    }
-}
-
-impl KernelReport {
-    /// The data plane's setting with this key.
-    #[must_use]
-    pub fn setting(&self, key: &str) -> Option<&str> {
-        self.dataplane.iter().find_map(|pair| pair.strip_prefix(key)?.strip_prefix('='))
-    }
-
-    /// The MTU of the data path's NIC.
-    #[must_use]
-    pub fn mtu(&self) -> Option<u32> {
-        self.setting("mtu")?.parse().ok()
-    }
-
-    /// Whether the programs are loaded, but not attached yet.
-    #[must_use]
-    pub fn is_detached(&self) -> bool {
-        self.setting("tc").is_some_and(|hook| hook.starts_with("not "))
     }
 }

@@ -2,20 +2,20 @@
 //!
 //! [`State`] takes the assignments and makes a [`Plan`]. [`diff`](diff::diff) returns the writes
 //! that make the kernel equal to the plan, in an order in which no packet meets a frontend without
-//! backends. [`Lower`] stands for the kernel; `userspace/dataplane` implements it. Nothing here
-//! does I/O.
+//! backends. [`DataplaneDriver`] stands for the kernel; `userspace/dataplane` implements it.
+//! Nothing here does I/O.
 
 pub mod bypass;
 pub mod classic_bpf;
 pub mod datagram;
 pub mod diff;
 pub mod directory;
+pub mod driver;
 pub mod encryption;
 pub mod floating;
 pub mod ipsec;
 pub mod keys;
 pub mod local_view;
-pub mod lower;
 pub mod meter;
 pub mod names;
 pub mod outlier;
@@ -25,10 +25,10 @@ pub mod suspicion;
 
 pub use diff::Step;
 pub use directory::Directory;
-pub use local_view::{Condition, LocalView, Reach, Unhealthy};
-pub use lower::{
-    Detachment, Lower, NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT, TaskLink,
-    TaskPort, Teller, Told,
+pub use driver::{
+    DataplaneDriver, DataplaneHandles, Detachment, DriverError, NAME_SERVER,
+    NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT, Pending, TaskLink, TaskPort, Teller, Told,
 };
+pub use local_view::{Condition, LocalView, Reach, Unhealthy};
 pub use names::Names;
 pub use plan::{Gap, Plan, Problem, State};

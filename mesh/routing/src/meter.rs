@@ -1,6 +1,6 @@
 //! The interface by which the agent reads what one node's data plane counts.
 //!
-//! Unlike [`Lower`](crate::Lower) it may be used from any thread, so that neither a scrape nor a
+//! Unlike [`DataplaneDriver`](crate::DataplaneDriver) it may be used from any thread, so that neither a scrape nor a
 //! flow log holds up a plan.
 
 use std::collections::BTreeMap;

@@ -1,19 +1,18 @@
 //! A node's agent: runs the tasks that the managers assign and keeps the kernel's tables equal to
 //! what they say.
 //!
-//! [`Agent::start`] takes the data plane as a [`Lower`] and needs a tokio runtime. The session with
+//! [`Agent::start`] takes the data plane as a [`DataplaneDriver`] and needs a tokio runtime. The session with
 //! the managers, the tasks and the data plane go on without each other: no manager means no news,
 //! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`],
 //! and [`name_server::VERB`] to [`name_server::main`], before any thread starts.
 
-mod backoff;
 mod config;
 mod data_path;
+mod dataplane;
 pub mod executor;
 pub mod files;
 mod handshakes;
 mod host;
-mod kernel;
 mod leader;
 mod leaving;
 pub mod logs;
@@ -32,7 +31,7 @@ mod worker;
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -40,7 +39,7 @@ pub use readiness::listeners;
 use shoal_api::template::NodeFacts;
 use shoal_api::{SessionRequest, Standing};
 use shoal_loops::supervise;
-use shoal_routing::Lower;
+use shoal_routing::DataplaneDriver;
 pub use shoal_routing::directory::{Directory, Task as TaskPlace};
 pub use shoal_routing::meter;
 use tokio::sync::{oneshot, watch};
@@ -49,6 +48,8 @@ use tokio::task::{JoinHandle, JoinSet};
 pub use crate::config::Config;
 pub use crate::data_path::PathStatus;
 use crate::data_path::{DataPath, IpsecSender};
+use crate::dataplane::Setup;
+pub use crate::dataplane::{Counters, DataplaneClient, DataplaneError, Health};
 use crate::executor::Executor;
 pub use crate::executor::docker::attached::{AttachedContainers, PrepareError};
 use crate::executor::docker::{self, Docker};
@@ -61,8 +62,6 @@ pub use crate::host::host_dns::resolvers;
 pub use crate::host::host_shutdown::HostShutdown;
 use crate::host::layout::{LEDGER, MANAGERS, STARTING, TASKS};
 use crate::host::obstacle::Obstacles;
-use crate::kernel::Setup;
-pub use crate::kernel::{Counters, Health, Kernel, KernelError};
 use crate::leader::managers::Managers;
 use crate::leader::notifications::Notifications;
 use crate::leader::publisher::Publisher;
@@ -104,22 +103,49 @@ pub struct StartError {
 /// A running agent. Dropping it ends the session and leaves tasks and forwarding as they are.
 #[derive(Debug)]
 pub struct Agent {
-    kernel: Kernel,
+    handle: AgentHandle,
     session: JoinHandle<()>,
     remove: Option<oneshot::Sender<()>>,
-    standing: watch::Receiver<Option<Standing>>,
-    refused: watch::Receiver<Option<String>>,
-    managers: watch::Receiver<Vec<String>>,
     state_dir: PathBuf,
-    attached_containers: Option<AttachedContainers>,
-    tasks: TaskAccess,
-    ways: PathStatus,
-    peers: Peers,
-    sampler: Sampler,
-    alone_since: watch::Receiver<Option<SystemTime>>,
     restart_notice: watch::Sender<RestartNotice>,
-    host_shutdown: HostShutdown,
     _flow_sweep: JoinSet<()>,
+}
+
+/// What the daemon reads from a running agent, and asks of it.
+#[derive(Clone, Debug)]
+pub struct AgentHandle {
+    /// The data plane's status, counters and traces.
+    pub dataplane: DataplaneClient,
+    /// Gives networks to containers that users start with this host's engine. It is `None` with
+    /// [another executor](Agent::start_with).
+    pub attached_containers: Option<AttachedContainers>,
+    /// The details, output and signals of this node's tasks.
+    pub tasks: TaskAccess,
+    /// Whether this node's packets reach the other nodes.
+    pub paths: PathStatus,
+    /// The results of this node's probes.
+    pub peers: Peers,
+    /// The traffic and resource usage of this node's tasks.
+    pub sampler: Sampler,
+    /// Stops the tasks when the host shuts down.
+    pub host_shutdown: HostShutdown,
+    /// What this node's certificate must say, and whom it must trust. It is `None` before the first
+    /// session.
+    pub standing: watch::Receiver<Option<Standing>>,
+    /// Why the managers refuse this node: it was removed, or a copy of it is in the cluster.
+    pub refused: watch::Receiver<Option<String>>,
+    /// The managers' addresses: first those that they have sent, then the configured ones.
+    pub managers: watch::Receiver<Vec<String>>,
+    /// Since when the node has had no session with a manager.
+    pub alone_since: watch::Receiver<Option<SystemTime>>,
+}
+
+impl AgentHandle {
+    /// Whether the node has a session with a manager.
+    #[must_use]
+    pub fn has_session(&self) -> bool {
+        self.alone_since.borrow().is_none()
+    }
 }
 
 impl Agent {
@@ -128,8 +154,7 @@ impl Agent {
     ///
     /// # Errors
     /// When the state directory cannot be used.
-    pub fn start<L: Lower>(config: Config, lower: L) -> Result<Self, StartError> {
-        let mut config = config;
+    pub fn start(mut config: Config, driver: Box<dyn DataplaneDriver>) -> Result<Self, StartError> {
         let error = |source| StartError { path: config.state_dir.clone(), source };
         task_state::disk::make_private(&config.state_dir).map_err(error)?;
         // As the kernel names it: it is looked for inside the tasks' images.
@@ -162,10 +187,11 @@ impl Agent {
         let (state_dir, runtime) = (config.state_dir.clone(), config.runtime);
         let executor = Arc::new(Mixed { native, docker, tasks_dir, state_dir, runtime });
         let credentials = config.credentials.clone();
-        let mut agent = Self::start_with(config, lower, executor.clone())?;
-        let (kernel, managers) = (agent.kernel.clone(), agent.managers.clone());
-        let attached = AttachedContainers::start(&executor.docker, kernel, credentials, managers);
-        agent.attached_containers = Some(attached);
+        let mut agent = Self::start_with(config, driver, executor.clone())?;
+        let (dataplane, managers) = (agent.handle.dataplane.clone(), agent.handle.managers.clone());
+        let attached =
+            AttachedContainers::start(&executor.docker, dataplane, credentials, managers);
+        agent.handle.attached_containers = Some(attached);
         Ok(agent)
     }
 
@@ -173,9 +199,9 @@ impl Agent {
     ///
     /// # Errors
     /// When the state directory cannot be used.
-    pub fn start_with<L: Lower>(
+    pub fn start_with(
         config: Config,
-        lower: L,
+        driver: Box<dyn DataplaneDriver>,
         executor: Arc<dyn Executor>,
     ) -> Result<Self, StartError> {
         let error = |path: &PathBuf| {
@@ -191,20 +217,34 @@ impl Agent {
         let (notifications, conditions) = (Notifications::new(), Conditions::default());
         let own = config.private_addr.or_else(|| config.data_path_addr.parse().ok());
         let own = own.map(|address| SocketAddr::new(address, config.data_path_port));
-        let measured = MeasuredTasks::new(lower.meter());
+        let handles = driver.handles();
+        let measured = MeasuredTasks::new(handles.meter);
         let mut flow_sweep = JoinSet::new();
         flow_sweep.spawn(supervise("flow-sweep", sweep_flows(measured.clone())));
-        let ipsec = IpsecSender::new(lower.ipsec_peers());
-        let (kernel, peers) = start_routing(
-            &config.node_id,
-            &config.state_dir,
-            own,
-            (lower, ipsec.clone()),
-            (&notifications, &conditions),
-        );
+        let ipsec = IpsecSender::new(handles.ipsec_peers);
+        // The data plane and the probes follow each other.
+        let local_view = watch::Sender::default();
+        let setup = Setup {
+            conditions: conditions.subscribe(),
+            local_view: local_view.subscribe(),
+            ..Setup::new(&config.node_id, &config.state_dir)
+        };
+        let dataplane = DataplaneClient::start(driver, setup);
+        let wiring = Wiring {
+            routes: dataplane.routes(),
+            conditions: conditions.subscribe(),
+            alone_since: notifications.alone_since.subscribe(),
+            local_view,
+            wireguard: handles.wireguard,
+            ipsec: ipsec.clone(),
+            watchdog: handles.watchdog,
+            health: dataplane.health_changes(),
+            held: dataplane.held(),
+        };
+        let peers = Peers::watch(own, handles.probe_responses, wiring);
         let (reporter, observations) = (Reporter::default(), Observations::default());
         let (ledger, name) = (config.state_dir.join(LEDGER), &config.description.hostname);
-        let sampler = Sampler::new(measured.clone(), kernel.clone(), ledger, name);
+        let sampler = Sampler::new(measured.clone(), dataplane.clone(), ledger, name);
         let sinks = Sinks { files, reporter: reporter.clone(), conditions, observations, measured };
         let publisher = Publisher {
             executor: Arc::clone(&executor),
@@ -223,7 +263,7 @@ impl Agent {
             tasks_dir: tasks.clone(),
             node: node.clone(),
             executor: Arc::clone(&executor),
-            kernel: kernel.clone(),
+            dataplane: dataplane.clone(),
             observations: sinks.observations.clone(),
         };
         let eviction = DiskMonitor::watch(config.state_dir.clone());
@@ -233,11 +273,11 @@ impl Agent {
         let obstacles = Arc::new(Obstacles::watch(config.state_dir.clone(), engine));
         let cgroup = config.cgroup_root.map(|root| root.join(native::SHIMS));
         let options = name_server::Options { program: config.shim_exe, cgroup };
-        let dns = NameServer::start(options, tasks.clone(), kernel.names());
+        let dns = NameServer::start(options, tasks.clone(), dataplane.names());
         let mut worker = Worker::new(
             node,
             executor,
-            kernel.clone(),
+            dataplane.clone(),
             dns,
             sinks,
             (eviction, runtimes.clone()),
@@ -245,8 +285,8 @@ impl Agent {
         );
         worker.peers = Some(peers.clone());
         worker.adopt().map_err(error(&tasks))?;
-        let data_path = DataPath::watch(own, kernel.clone(), peers.receiver(), ipsec);
-        let ways = data_path.ways(&kernel, config.data_path_port);
+        let data_path = DataPath::watch(own, dataplane.clone(), peers.receiver(), ipsec);
+        let paths = data_path.ways(&dataplane, config.data_path_port);
         let request = SessionRequest {
             node_id: config.node_id,
             description: Some(config.description),
@@ -256,10 +296,6 @@ impl Agent {
             ..SessionRequest::default()
         };
         notifications.managers.send_replace(managers.all());
-        let (standing, refused) =
-            (notifications.standing.subscribe(), notifications.refused.subscribe());
-        let (known, alone_since) =
-            (notifications.managers.subscribe(), notifications.alone_since.subscribe());
         let restart_notice = watch::Sender::default();
         let session = Session {
             request,
@@ -269,7 +305,7 @@ impl Agent {
             worker,
             publisher,
             reverse_tunnel,
-            kernel: kernel.clone(),
+            dataplane: dataplane.clone(),
             reporter,
             sampler: sampler.clone(),
             data_path,
@@ -279,127 +315,45 @@ impl Agent {
             peers: peers.clone(),
             restart_notice: restart_notice.clone(),
         };
-        let host_shutdown = session.host_shutdown();
-        let (remove, removed) = oneshot::channel();
-        Ok(Self {
-            kernel,
-            session: tokio::spawn(supervise("session", session.run(removed))),
-            remove: Some(remove),
-            standing,
-            refused,
-            managers: known,
-            state_dir: config.state_dir,
+        let handle = AgentHandle {
+            dataplane,
             attached_containers: None,
             tasks: access,
-            ways,
+            paths,
             peers,
             sampler,
-            alone_since,
+            host_shutdown: session.host_shutdown(),
+            standing: session.notifications.standing.subscribe(),
+            refused: session.notifications.refused.subscribe(),
+            managers: session.notifications.managers.subscribe(),
+            alone_since: session.notifications.alone_since.subscribe(),
+        };
+        let (remove, removed) = oneshot::channel();
+        Ok(Self {
+            handle,
+            session: tokio::spawn(supervise("session", session.run(removed))),
+            remove: Some(remove),
+            state_dir: config.state_dir,
             restart_notice,
-            host_shutdown,
             _flow_sweep: flow_sweep,
         })
     }
 
-    /// What the cluster wants this node's certificate to say and whom it is to trust, as the
-    /// managers said last; `None` before the first session.
+    /// Returns the handle, which may be cloned and kept apart from the agent.
     #[must_use]
-    pub fn standing(&self) -> watch::Receiver<Option<Standing>> {
-        self.standing.clone()
-    }
-
-    /// Why the managers do not want this node, in their words, while they do not: it was removed,
-    /// or a copy of it is in the cluster.
-    #[must_use]
-    pub fn refused(&self) -> watch::Receiver<Option<String>> {
-        self.refused.clone()
-    }
-
-    /// Addresses of managers as known now: those that the managers said, then those given.
-    #[must_use]
-    pub fn managers(&self) -> Vec<String> {
-        self.managers.borrow().clone()
-    }
-
-    /// A handle to the data plane's figures, to be kept apart from the agent.
-    #[must_use]
-    pub fn kernel(&self) -> Kernel {
-        self.kernel.clone()
-    }
-
-    /// Gives networks to containers that users start with this host's engine.
-    #[must_use]
-    pub fn attached_containers(&self) -> Option<AttachedContainers> {
-        self.attached_containers.clone()
-    }
-
-    /// This node's tasks, for users of this host.
-    #[must_use]
-    pub fn tasks(&self) -> TaskAccess {
-        self.tasks.clone()
-    }
-
-    /// How this node's packets get to the others, to be kept apart from the agent.
-    #[must_use]
-    pub fn ways(&self) -> PathStatus {
-        self.ways.clone()
-    }
-
-    /// What this node's probes find, to be kept apart from the agent.
-    #[must_use]
-    pub fn peers(&self) -> Peers {
-        self.peers.clone()
-    }
-
-    /// What this node's tasks do, to be kept apart from the agent.
-    #[must_use]
-    pub fn sampler(&self) -> Sampler {
-        self.sampler.clone()
-    }
-
-    /// Since when the node has had no session with a manager.
-    #[must_use]
-    pub fn alone_since(&self) -> watch::Receiver<Option<SystemTime>> {
-        self.alone_since.clone()
+    pub const fn handle(&self) -> &AgentHandle {
+        &self.handle
     }
 
     /// Tells the leader that the daemon is expected back soon, so that the node stays ready.
     pub async fn announce_restart(&self) {
-        if self.alone_since.borrow().is_none() {
+        if self.handle.has_session() {
             self.restart_notice.send_replace(RestartNotice::Due);
             let mut restart_notice = self.restart_notice.subscribe();
             let heard =
                 restart_notice.wait_for(|restart_notice| *restart_notice == RestartNotice::Heard);
             let _ = tokio::time::timeout(RESTART_NOTICE_TIMEOUT, heard).await;
         }
-    }
-
-    /// What to run when the host shuts down, to be kept apart from the agent.
-    #[must_use]
-    pub fn host_shutdown(&self) -> HostShutdown {
-        self.host_shutdown.clone()
-    }
-
-    /// Raft index of the plan that the kernel holds; 0 before the first one.
-    #[must_use]
-    pub fn held_index(&self) -> u64 {
-        self.kernel.held_index()
-    }
-
-    /// What the data plane counted, by reason.
-    ///
-    /// # Errors
-    /// When the counters cannot be read.
-    pub async fn counters(&self) -> Result<Counters, KernelError> {
-        self.kernel.counters().await
-    }
-
-    /// What the data plane chose at load.
-    ///
-    /// # Errors
-    /// When the lower half is gone.
-    pub async fn choices(&self) -> Result<Vec<(String, String)>, KernelError> {
-        self.kernel.choices().await
     }
 
     /// For a node that leaves its cluster: ends the session, stops all tasks, each in its grace
@@ -411,7 +365,7 @@ impl Agent {
             let _ = remove.send(());
         }
         let _ = (&mut self.session).await;
-        self.kernel.stop().await;
+        self.handle.dataplane.stop().await;
         leaving::remove_files(&self.state_dir);
     }
 
@@ -421,38 +375,8 @@ impl Agent {
         self.session.abort();
         // Its loops must not use the data plane after this returns.
         let _ = (&mut self.session).await;
-        self.kernel.stop().await;
+        self.handle.dataplane.stop().await;
     }
-}
-
-/// Starts the owner of the lower half and the probes, each of which follows the other.
-fn start_routing<L: Lower>(
-    node_id: &str,
-    state_dir: &Path,
-    own: Option<SocketAddr>,
-    (lower, ipsec): (L, IpsecSender),
-    (notifications, conditions): (&Notifications, &Conditions),
-) -> (Kernel, Peers) {
-    let (local_view, responses) = (watch::Sender::default(), lower.probe_responses());
-    let (wireguard, watchdog) = (lower.wireguard(), lower.watchdog());
-    let setup = Setup {
-        conditions: conditions.subscribe(),
-        local_view: local_view.subscribe(),
-        ..Setup::new(node_id, state_dir)
-    };
-    let kernel = Kernel::start(lower, setup);
-    let wiring = Wiring {
-        routes: kernel.routes(),
-        conditions: conditions.subscribe(),
-        alone_since: notifications.alone_since.subscribe(),
-        local_view,
-        wireguard,
-        ipsec,
-        watchdog,
-        health: kernel.health_changes(),
-        held: kernel.held(),
-    };
-    (kernel, Peers::watch(own, responses, wiring))
 }
 
 impl Drop for Agent {

@@ -14,10 +14,10 @@ use ipnetwork::{IpNetwork, Ipv6Network};
 use shoal_api::external::{Server, target_ports};
 use shoal_api::{Attachment, EngineNetworks, Protocol, Task, single_ports};
 use shoal_routing::TaskLink;
+use shoal_routing::driver::EGRESS_ADDRESS;
 use shoal_routing::keys::parse_mac;
-use shoal_routing::lower::EGRESS_ADDRESS;
 
-use crate::kernel::{Kernel, KernelError};
+use crate::dataplane::{DataplaneClient, DataplaneError};
 use crate::name_server::{NameServer, Registration};
 
 /// The gateway beside [`EGRESS_ADDRESS`].
@@ -40,7 +40,7 @@ pub(crate) enum NetworkError {
     },
     /// An interface could not be made.
     #[error(transparent)]
-    Kernel(#[from] KernelError),
+    Dataplane(#[from] DataplaneError),
     /// The task's namespace cannot be handed on.
     #[error("the task's network namespace: {0}")]
     Namespace(io::Error),
@@ -53,7 +53,7 @@ pub(crate) enum NetworkError {
 ///
 /// * `name_server` - if the task is to be registered there; with the task's first process.
 pub(crate) async fn attach(
-    kernel: &Kernel,
+    dataplane: &DataplaneClient,
     task: &Task,
     netns: &OwnedFd,
     name_server: Option<(&NameServer, u32)>,
@@ -61,11 +61,13 @@ pub(crate) async fn attach(
     let links = task_links(task)?;
     if task.attached_container().is_some() {
         // It may have been disconnected from a network.
-        kernel.detach(task.id.clone(), links.iter().map(|link| link.interface).collect()).await?;
+        dataplane
+            .detach(task.id.clone(), links.iter().map(|link| link.interface).collect())
+            .await?;
     }
     for link in links {
         let netns = netns.try_clone().map_err(NetworkError::Namespace)?;
-        kernel.attach(link, netns).await?;
+        dataplane.attach(link, netns).await?;
     }
     let Some((name_server, pid)) = name_server else { return Ok(None) };
     let registered = name_server.register(task, overlays(task), netns, pid).await;
@@ -74,7 +76,7 @@ pub(crate) async fn attach(
 
 /// Gives a forwarder its networks.
 pub(crate) async fn forward(
-    kernel: &Kernel,
+    dataplane: &DataplaneClient,
     task: &Task,
     server: Server,
 ) -> Result<(), NetworkError> {
@@ -82,7 +84,7 @@ pub(crate) async fn forward(
     let published = Vec::from_iter(targets.map(|port| (port, port, None)));
     for attachment in &task.attachments {
         let link = TaskLink { published: published.clone(), ..task_link(task, attachment, 0)? };
-        kernel.forward(link, server).await?;
+        dataplane.forward(link, server).await?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use shoal_routing::lower::{Event, Filter};
+use shoal_routing::driver::{Event, Filter};
 use shoal_routing::{Teller, Told};
 use tokio::sync::mpsc;
 

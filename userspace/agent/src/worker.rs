@@ -10,17 +10,17 @@ use futures::FutureExt as _;
 use shoal_api::assignment_change::Item;
 use shoal_api::template::{self, NodeFacts, TemplateError};
 use shoal_api::{Assignments, AssignmentsType, Task, TaskState, TaskStatus};
+use shoal_loops::Backoff;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::backoff::Backoff;
+use crate::dataplane::DataplaneClient;
 use crate::executor::host::Runtimes;
 use crate::executor::{Executor, KILL_TIMEOUT, api_socket};
 use crate::host::eviction::DiskMonitor;
 use crate::host::host_shutdown::ShutdownSignal;
 use crate::host::obstacle::Obstacles;
-use crate::kernel::Kernel;
 use crate::name_server::NameServer;
 use crate::peers::Peers;
 use crate::task::{Sinks, TaskLoop};
@@ -38,7 +38,7 @@ pub(crate) struct Worker {
     /// For the tasks' placeholders.
     node: NodeFacts,
     executor: Arc<dyn Executor>,
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     name_server: NameServer,
     sinks: Sinks,
     eviction: Arc<DiskMonitor>,
@@ -57,7 +57,7 @@ impl Worker {
     pub(crate) fn new(
         node: NodeFacts,
         executor: Arc<dyn Executor>,
-        kernel: Kernel,
+        dataplane: DataplaneClient,
         name_server: NameServer,
         sinks: Sinks,
         (eviction, runtimes): (DiskMonitor, Runtimes),
@@ -68,7 +68,7 @@ impl Worker {
         Self {
             node,
             executor,
-            kernel,
+            dataplane,
             name_server,
             sinks,
             eviction,
@@ -206,7 +206,7 @@ impl Worker {
         let (desired, wanted) = watch::channel(DesiredTask::of(&task));
         self.desired.insert(task.id.clone(), desired.clone());
         let refusal = self.fill_in(&mut task).err();
-        let (executor, kernel) = (Arc::clone(&self.executor), self.kernel.clone());
+        let (executor, dataplane) = (Arc::clone(&self.executor), self.dataplane.clone());
         let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
         let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
         let (volumes, shutdown) = (self.volumes.clone(), self.shutdown.clone());
@@ -220,8 +220,8 @@ impl Worker {
             desired: wanted.clone(),
             executor: Arc::clone(&executor),
             controller: executor.controller(&task),
-            kernel: kernel.clone(),
-            paths: kernel.task_paths(),
+            dataplane: dataplane.clone(),
+            paths: dataplane.task_paths(),
             name_server: name_server.clone(),
             peers: peers.clone(),
             registration: None,
@@ -257,16 +257,16 @@ async fn attend(take_over: impl Fn(TaskStatus) -> TaskLoop, mut status: TaskStat
 
 #[cfg(test)]
 mod tests {
-    use std::os::fd::{BorrowedFd, OwnedFd};
+    use std::os::fd::OwnedFd;
     use std::sync::atomic::{AtomicU32, Ordering};
 
     use async_trait::async_trait;
     use shoal_api::LogOptions;
-    use shoal_routing::{Detachment, Lower, Plan, TaskLink, TaskPort};
 
     use super::*;
+    use crate::dataplane::Setup;
+    use crate::dataplane::tests::Recorder;
     use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, RunState};
-    use crate::kernel::{Counters, Setup};
     use crate::task_state::disk::TaskFiles;
 
     /// Its tasks run and cannot be killed.
@@ -317,49 +317,17 @@ mod tests {
         }
     }
 
-    struct NoKernel;
-
-    impl Lower for NoKernel {
-        type Error = std::convert::Infallible;
-
-        async fn apply(&mut self, _: &Plan) -> Result<usize, Self::Error> {
-            Ok(0)
-        }
-        async fn resync(&mut self) -> Result<usize, Self::Error> {
-            Ok(0)
-        }
-        fn attach(
-            &mut self,
-            _: &TaskLink,
-            _: BorrowedFd<'_>,
-        ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send + 'static {
-            std::future::ready(Ok(TaskPort { ifindex: 1, host_mac: [0; 6] }))
-        }
-        fn detach(
-            &mut self,
-            _: Vec<Detachment>,
-        ) -> impl Future<Output = Result<(), Self::Error>> + Send + 'static {
-            std::future::ready(Ok(()))
-        }
-        fn counters(&self) -> Result<Counters, Self::Error> {
-            Ok(Counters::new())
-        }
-        fn choices(&self) -> Vec<(String, String)> {
-            Vec::new()
-        }
-    }
-
     fn worker(dir: &std::path::Path, executor: Undying) -> Worker {
         let files = TaskFiles::open(dir.to_owned()).unwrap();
         let (reporter, conditions, observations, measured) = Default::default();
         let sinks = Sinks { files, reporter, conditions, observations, measured };
-        let kernel = Kernel::start(NoKernel, Setup::new("n", dir));
+        let dataplane = DataplaneClient::start(Box::new(Recorder::default()), Setup::new("n", dir));
         let eviction = DiskMonitor::watch(dir.to_owned());
         let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));
-        let names = NameServer::start(<_>::default(), dir.to_owned(), kernel.names());
+        let names = NameServer::start(<_>::default(), dir.to_owned(), dataplane.names());
         let node = NodeFacts::default();
         let disk = (eviction, Runtimes::open(dir, <_>::default(), <_>::default(), None));
-        Worker::new(node, Arc::new(executor), kernel, names, sinks, disk, obstacles)
+        Worker::new(node, Arc::new(executor), dataplane, names, sinks, disk, obstacles)
     }
 
     #[tokio::test]

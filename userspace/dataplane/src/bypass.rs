@@ -20,7 +20,7 @@ use shoal_routing::Plan;
 use shoal_routing::bypass::{
     BypassMode, BypassStatus, FlowCounts, PROBES_PER_SECOND, Path, PathState, lease, probe,
 };
-use shoal_routing::lower::BypassReader;
+use shoal_routing::driver::BypassReader;
 use socket2::{Domain, Socket, Type};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

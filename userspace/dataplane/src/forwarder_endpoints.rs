@@ -2,8 +2,8 @@
 
 use shoal_datapath::abi::{Endpoint, FORWARDER, Forwarder, TaskKey};
 use shoal_routing::TaskLink;
+use shoal_routing::driver::Server;
 use shoal_routing::keys::address_bytes;
-use shoal_routing::lower::Server;
 use shoal_routing::ring::mix;
 
 use crate::endpoints::{Ended, Endpoints, prefix};

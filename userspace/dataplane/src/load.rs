@@ -18,6 +18,7 @@ use shoal_datapath::abi::{
 };
 use shoal_loops::supervise;
 use shoal_routing::Plan;
+use shoal_routing::driver::{DataplaneStatus, TcHook};
 use shoal_routing::keys::address_bytes;
 use tokio::task::JoinSet;
 use tracing::{debug, info};
@@ -306,7 +307,7 @@ impl Dataplane {
             self.changing_over = false;
         }
         if anew > 0 {
-            info!(anew, choices = ?self.chosen(), "data plane attached");
+            info!(anew, choices = ?self.status().pairs(), "data plane attached");
         }
         Ok(anew)
     }
@@ -329,29 +330,20 @@ impl Dataplane {
         self.options.flows_max.filter(|wanted| wanted.next_multiple_of(FLOWS_PER_SET) != held)
     }
 
-    pub(crate) fn chosen(&self) -> Vec<(String, String)> {
-        let tc = self.tc.map_or("not attached yet", Tc::word);
-        let [uplinks, xdp, replies] = self.uplinks.chosen();
-        let pairs = [
-            ("xdp", xdp),
-            ("xdp_setting", format!("{:?}", self.options.xdp).to_lowercase()),
-            ("tc", tc.to_owned()),
-            ("uplink", uplinks),
-            ("replies", replies),
-            ("mtu", self.uplinks.mtu().to_string()),
-            ("vxlan", format!("{} port {}", self.vxlan.name, self.options.vxlan_port)),
-            ("flows_max", self.tables.flows.capacity().to_string()),
-            ("abi", ABI_VERSION.to_string()),
-        ];
-        let faults = [
-            (
-                "flows_max_after_reboot",
-                self.pending_flows_max().map(|it| it.to_string()).unwrap_or_default(),
-            ),
-            ("not_served", self.uplinks.not_served()),
-        ];
-        let told = pairs.into_iter().chain(faults).filter(|(_, value)| !value.is_empty());
-        told.map(|(name, value)| (name.to_owned(), value)).collect()
+    /// Returns how the data plane is set up.
+    pub fn status(&self) -> DataplaneStatus {
+        DataplaneStatus {
+            xdp_setting: format!("{:?}", self.options.xdp).to_lowercase(),
+            tc: self.tc.map_or(TcHook::Detached, Tc::hook).into(),
+            mtu: self.uplinks.mtu(),
+            vxlan_device: self.vxlan.name.clone(),
+            vxlan_port: self.options.vxlan_port.into(),
+            flows_max: self.tables.flows.capacity(),
+            abi: ABI_VERSION,
+            flows_max_after_reboot: self.pending_flows_max(),
+            not_served: self.uplinks.not_served(),
+            ..self.uplinks.status()
+        }
     }
 }
 

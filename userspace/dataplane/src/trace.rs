@@ -13,9 +13,9 @@ use tracing::{info, warn};
 use crate::bpf::sys;
 use crate::bpf::traced::{Tracing, listen, read};
 use crate::bpf_maps::maps::{failed, take};
+use crate::driver::plain;
 use crate::error::Error;
 use crate::load::Dataplane;
-use crate::lower::plain;
 
 impl Dataplane {
     pub(crate) async fn trace_with(

@@ -6,6 +6,7 @@
 //! Tasks and forwarding outlive that. What serves one call, one connection or one task is no such
 //! loop: its fault stays with it.
 
+mod backoff;
 #[cfg(debug_assertions)]
 mod fault;
 mod watchdog;
@@ -17,6 +18,7 @@ use std::sync::LazyLock;
 use futures::FutureExt as _;
 use tokio::sync::watch;
 
+pub use backoff::Backoff;
 pub use watchdog::Watchdog;
 
 /// Why this process cannot go on; the first reason stays.

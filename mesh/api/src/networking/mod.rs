@@ -3,6 +3,7 @@
 pub mod access;
 pub mod address;
 pub mod bypass;
+mod dataplane;
 pub mod deny_list;
 pub mod encryption;
 pub mod names;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use shoal_routing::datagram::payload;
-use shoal_routing::lower::IpsecPeers;
+use shoal_routing::driver::IpsecPeers;
 use socket2::SockRef;
 
 use super::probe::enlarge_send_buffer;

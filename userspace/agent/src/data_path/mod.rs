@@ -33,7 +33,7 @@ pub(crate) use self::ipsec::IpsecSender;
 pub(crate) use self::probe::enlarge_send_buffer;
 use self::probe::{Kind, Probe, READ, open};
 use self::transfer::Failure;
-use crate::kernel::{Kernel, Nodes};
+use crate::dataplane::{DataplaneClient, Nodes};
 
 /// Between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
@@ -87,7 +87,7 @@ impl Paths {
 #[derive(Clone, Debug)]
 pub struct PathStatus {
     found: watch::Receiver<Paths>,
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     port: u16,
 }
 
@@ -104,7 +104,7 @@ impl PathStatus {
             let addr = SocketAddr::new(*address, self.port).to_string();
             (state != WayState::Open).then(|| Way { addr, state: state.into() })
         };
-        self.kernel.nodes().borrow().keys().filter_map(way).collect()
+        self.dataplane.nodes().borrow().keys().filter_map(way).collect()
     }
 
     /// Exchanges TCP data with the nodes that respond to probes. Encryption hides the tunnel from
@@ -112,8 +112,8 @@ impl PathStatus {
     pub async fn check_tunnel(&self) -> CheckTunnelResponse {
         /// The tunnel's headers over IPv6, and those of the inner packet.
         const HEADERS: usize = 70 + 40;
-        let routes = Arc::clone(&self.kernel.routes().borrow());
-        let mss = mtu(&self.kernel).saturating_sub(HEADERS).clamp(536, 16_000);
+        let routes = Arc::clone(&self.dataplane.routes().borrow());
+        let mss = mtu(&self.dataplane).saturating_sub(HEADERS).clamp(536, 16_000);
         let (own, mss) = (routes.own, u32::try_from(mss).expect("it is clamped"));
         let mut response = CheckTunnelResponse::default();
         // A firewall that drops packets on the loopback would fail every test.
@@ -137,8 +137,8 @@ impl PathStatus {
 }
 
 /// The MTU of the data path's interface; 0 until it is known.
-fn mtu(kernel: &Kernel) -> usize {
-    kernel.report().borrow().mtu().unwrap_or(0) as usize
+fn mtu(dataplane: &DataplaneClient) -> usize {
+    dataplane.report().borrow().mtu().unwrap_or(0) as usize
 }
 
 /// Looks until it is dropped.
@@ -155,7 +155,7 @@ impl DataPath {
     /// * `others` - gets the datagrams of other kinds, with their senders.
     pub(crate) fn watch(
         own: Option<SocketAddr>,
-        kernel: Kernel,
+        dataplane: DataplaneClient,
         others: Others,
         ipsec: IpsecSender,
     ) -> Self {
@@ -165,14 +165,14 @@ impl DataPath {
             None => {}
             Some((own, Ok(socket))) => {
                 tell.send_modify(|paths| paths.answers = true);
-                let echoes = transfer::serve(kernel.routes());
+                let echoes = transfer::serve(dataplane.routes());
                 let prober = Prober {
                     socket,
                     ipsec,
                     others,
                     own,
-                    nodes: kernel.nodes(),
-                    kernel,
+                    nodes: dataplane.nodes(),
+                    dataplane,
                     tell: tell.clone(),
                     peers: BTreeMap::new(),
                     last: [own.ip(); 2],
@@ -187,8 +187,8 @@ impl DataPath {
     }
 
     /// For those who ask this node.
-    pub(crate) fn ways(&self, kernel: &Kernel, port: u16) -> PathStatus {
-        PathStatus { found: self.found.clone(), kernel: kernel.clone(), port }
+    pub(crate) fn ways(&self, dataplane: &DataplaneClient, port: u16) -> PathStatus {
+        PathStatus { found: self.found.clone(), dataplane: dataplane.clone(), port }
     }
 }
 
@@ -229,7 +229,7 @@ struct Prober {
     ipsec: IpsecSender,
     others: Others,
     own: SocketAddr,
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     nodes: watch::Receiver<Nodes>,
     tell: watch::Sender<Paths>,
     peers: BTreeMap<IpAddr, Peer>,
@@ -285,7 +285,7 @@ impl Prober {
             return;
         }
         let round = rand::random();
-        let mtu = mtu(&self.kernel);
+        let mtu = mtu(&self.dataplane);
         let foreign = Kind::Foreign { asker: self.own.ip() };
         let own = [Kind::Short, Kind::Long].map(|kind| (kind, self.own.ip()));
         let tries_foreign = self.tries_foreign();
@@ -321,7 +321,7 @@ impl Prober {
 
     /// It takes a third node's address.
     fn tries_foreign(&self) -> bool {
-        self.kernel.wants_probe() && self.peers.len() > 1
+        self.dataplane.wants_probe() && self.peers.len() > 1
     }
 
     /// Lets replies go straight while every node that is heard hears foreign addresses. One miss
@@ -335,7 +335,7 @@ impl Prober {
         }
         self.carries_foreign = carries_foreign;
         let replies = if carries_foreign { "dsr" } else { "tunnel" };
-        match self.kernel.probed(carries_foreign).await {
+        match self.dataplane.probed(carries_foreign).await {
             Ok(()) => {
                 tracing::info!(
                     replies,

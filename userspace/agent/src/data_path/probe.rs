@@ -10,7 +10,7 @@ use shoal_routing::classic_bpf::{
     SET_INDEX_TO_HEADER_LENGTH,
 };
 use shoal_routing::datagram::{Datagram, IPV4_HEADER, IPV6_HEADER, SHORT, octets};
-use shoal_routing::lower::probe::MAGIC;
+use shoal_routing::driver::probe::MAGIC;
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::net::UdpSocket;
 

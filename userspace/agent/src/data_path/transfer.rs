@@ -1,11 +1,11 @@
-//! Both ends of the [path test](shoal_routing::lower::path_test): an echo server, and its client.
+//! Both ends of the [path test](shoal_routing::driver::path_test): an echo server, and its client.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_routing::lower::path_test::{PORT, address};
+use shoal_routing::driver::path_test::{PORT, address};
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::kernel::Routes;
+use crate::dataplane::Routes;
 
 /// Sent each way: several GSO packets at any MTU.
 const BYTES: usize = 64 << 10;

@@ -75,7 +75,7 @@ impl Controller for SimulatedController {
     }
 
     async fn netns(&mut self) -> Result<OwnedFd, ExecutorError> {
-        // The agent's own: what is attached to it is a matter of the lower half that goes with
+        // The agent's own: what is attached to it is a matter of the driver that goes with
         // this executor.
         let file = File::open("/proc/self/ns/net");
         file.map(Into::into).map_err(|error| ExecutorError(error.to_string()))

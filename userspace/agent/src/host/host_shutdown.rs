@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::dataplane::DataplaneClient;
 use crate::executor::KILL_TIMEOUT;
 use crate::host::obstacle::Obstacles;
-use crate::kernel::Kernel;
 use crate::leader::reporter::Reporter;
 use crate::peers::Peers;
 use crate::task_state::conditions::Conditions;
@@ -71,7 +71,7 @@ pub struct HostShutdown {
     pub(crate) signal: ShutdownSignal,
     pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) peers: Peers,
-    pub(crate) kernel: Kernel,
+    pub(crate) dataplane: DataplaneClient,
     pub(crate) reporter: Reporter,
 }
 
@@ -82,8 +82,8 @@ impl HostShutdown {
         self.signal.0.send_replace(Phase::Draining);
         self.obstacles.shut_down();
         self.peers.shut_down();
-        let delay = self.kernel.health().shutdown_delay.unwrap_or(DRAIN_DELAY);
-        tokio::join!(self.kernel.host_shuts_down(), sleep(delay));
+        let delay = self.dataplane.health().shutdown_delay.unwrap_or(DRAIN_DELAY);
+        tokio::join!(self.dataplane.host_shuts_down(), sleep(delay));
         self.signal.0.send_replace(Phase::Stopping);
         self.signal.0.closed().await;
         let _ = timeout(REPORT_TIMEOUT, self.reporter.flushed()).await;

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use rustix::fs::{fstat, stat};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use shoal_loops::{End, supervise};
+use shoal_loops::{Backoff, End, supervise};
 use shoal_routing::Names;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixStream;
@@ -38,7 +38,6 @@ use self::channel::{Scope, Update};
 use self::handover::Sockets;
 pub(crate) use self::handover::release;
 pub use self::process::main;
-use crate::backoff::Backoff;
 use crate::priority::raise_weight;
 
 /// The hidden subcommand that must lead to [`main`]. Its first argument is a filter for the log,

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use shoal_routing::Condition;
 use shoal_routing::datagram::Datagram;
-use shoal_routing::lower::probe::KIND_REACHABILITY;
+use shoal_routing::driver::probe::KIND_REACHABILITY;
 use shoal_routing::outlier::{Symptoms, Tally};
 
 const NOTICE: u8 = 4;

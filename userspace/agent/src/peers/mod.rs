@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 use shoal_api::{EncryptionReport, Reachability};
 use shoal_loops::supervise_thread;
 use shoal_routing::LocalView;
+use shoal_routing::driver::{ProbeResponses, Watchdog};
 use shoal_routing::encryption::{self, Listener, Wireguard};
-use shoal_routing::lower::{ProbeResponses, Watchdog};
 use shoal_routing::outlier::Symptoms;
 use shoal_routing::suspicion::Detector;
 use tokio::sync::watch;
@@ -30,7 +30,7 @@ use self::message::Message;
 pub(crate) use self::surveys::Survey;
 use self::watcher::{Event, Findings, Watcher};
 use crate::data_path::{IpsecSender, Others};
-use crate::kernel::{Health, Routes};
+use crate::dataplane::{Health, Routes};
 use crate::task_state::conditions::ByTask;
 
 /// Datagrams that may wait for the thread. More are dropped, as a network would.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use shoal_routing::Condition;
 
 use super::message::{Message, QUERIED_MAX};
-use crate::kernel::Routes;
+use crate::dataplane::Routes;
 
 /// Between two queries of a node that has reported something: its next notice may get lost.
 const REQUERY_INTERVAL: Duration = Duration::from_secs(5);

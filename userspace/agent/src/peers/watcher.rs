@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
+use shoal_routing::driver::{ProbeResponses, staleness};
 use shoal_routing::encryption::Wireguard;
-use shoal_routing::lower::{ProbeResponses, staleness};
 use shoal_routing::outlier::Symptoms;
 use shoal_routing::suspicion::{Detector, RETRY};
 use shoal_routing::{Condition, LocalView, Reach, Unhealthy};
@@ -23,7 +23,7 @@ use super::message::Message;
 use super::queries::Queries;
 use super::surveys::{Survey, Surveys};
 use crate::data_path::enlarge_send_buffer;
-use crate::kernel::Routes;
+use crate::dataplane::Routes;
 
 /// Between two looks at the routes while there is no other node.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use shoal_api::TaskState;
 use shoal_api::external::Server;
+use shoal_loops::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::{End, RETRY, TaskLoop};
-use crate::backoff::Backoff;
-use crate::kernel::Kernel;
+use crate::dataplane::DataplaneClient;
 use crate::network;
 use crate::task_state::desired_state::{DesiredState, reached};
 use crate::traffic::{Findings, Monitors};
@@ -32,7 +32,7 @@ impl TaskLoop {
             Err(why) => return End::rejected(format!("invalid external backend: {why}")),
         };
         let is_adopted = self.status.state() >= TaskState::Starting;
-        match network::forward(&self.kernel, &self.task, server).await {
+        match network::forward(&self.dataplane, &self.task, server).await {
             Err(error) if !is_adopted => {
                 return End::rejected(format!("cannot forward to {server}: {error}"));
             }
@@ -42,7 +42,7 @@ impl TaskLoop {
         self.advance(TaskState::Starting, "starting", 0);
         self.sinks.measured.begin(&self.task, 0, is_adopted);
         let (fails, failing) = watch::channel(false);
-        let failover = fail_over(self.kernel.clone(), self.task.id.clone(), failing);
+        let failover = fail_over(self.dataplane.clone(), self.task.id.clone(), failing);
         tokio::select! {
             () = self.serve(server, &fails) => {}
             _ = failover => {}
@@ -58,7 +58,7 @@ impl TaskLoop {
             0,
             Findings { is_unchecked, ..Findings::recall(&self.status) },
         );
-        let (measured, routes) = (&self.sinks.measured, self.kernel.routes());
+        let (measured, routes) = (&self.sinks.measured, self.dataplane.routes());
         monitors.start_external(&self.task, server, self.peers.as_ref(), measured, routes);
         let (mut desired, mut backoff) = (self.desired.clone(), Backoff::new(RETRY.0, RETRY.1));
         loop {
@@ -70,7 +70,7 @@ impl TaskLoop {
                 () = reached(&mut desired, DesiredState::Stop) => break,
                 // Encryption changes the MSS.
                 Ok(()) = self.paths.changed() => {
-                    if let Err(error) = network::forward(&self.kernel, &self.task, server).await {
+                    if let Err(error) = network::forward(&self.dataplane, &self.task, server).await {
                         tracing::warn!(%error, "cannot update the forwarder to {server}; retrying");
                         sleep(backoff.next_delay()).await;
                         self.paths.mark_changed();
@@ -120,7 +120,7 @@ impl TaskLoop {
 
 /// Ends the UDP sessions whenever the backend fails its check: nothing else tells that it has died.
 async fn fail_over(
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     task_id: String,
     mut failing: watch::Receiver<bool>,
 ) -> Option<()> {
@@ -129,7 +129,7 @@ async fn fail_over(
         for delay in FAILOVER_DELAYS {
             sleep(delay).await;
             let still_fails = *failing.borrow();
-            if still_fails && let Err(error) = kernel.end_sessions(task_id.clone()).await {
+            if still_fails && let Err(error) = dataplane.end_sessions(task_id.clone()).await {
                 tracing::warn!(%error, task.id = task_id, "failed to end a backend's UDP sessions");
             }
         }

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use shoal_api::{Task, TaskState, TaskStatus};
+use shoal_loops::Backoff;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::{RETRY, TaskLoop};
-use crate::backoff::Backoff;
 use crate::executor::ExecutorError;
 use crate::executor::stranded::{Outcome, Stranded, is_vacant};
 use crate::host::eviction::{DiskPressure, TaskData};

@@ -17,13 +17,14 @@ use std::time::Duration;
 
 use shoal_api::template::TemplateError;
 use shoal_api::{ErrorReason, Obstacle, Predefined, Task, TaskCondition, TaskState, TaskStatus};
+use shoal_loops::Backoff;
 use shoal_routing::Condition;
 use shoal_routing::encryption::TaskPaths;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use self::copies::Before;
-use crate::backoff::Backoff;
+use crate::dataplane::{DataplaneClient, DataplaneError};
 use crate::executor::health::{Monitor, Unhealthy};
 use crate::executor::host::Runtimes;
 use crate::executor::{Controller, Executor, ExecutorError, Exit, RunState};
@@ -31,7 +32,6 @@ use crate::handshakes;
 use crate::host::eviction::{DiskMonitor, DiskPressure, TaskData, Writer};
 use crate::host::host_shutdown::{self, ShutdownSignal};
 use crate::host::obstacle::Obstacles;
-use crate::kernel::{Kernel, KernelError};
 use crate::leader::reporter::Reporter;
 use crate::name_server::{NameServer, Registration};
 use crate::network::{self, NetworkError};
@@ -72,7 +72,7 @@ pub(crate) struct TaskLoop {
     pub(crate) desired: watch::Receiver<DesiredTask>,
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) controller: Box<dyn Controller>,
-    pub(crate) kernel: Kernel,
+    pub(crate) dataplane: DataplaneClient,
     /// Seen as of the task's last attachment.
     pub(crate) paths: watch::Receiver<Option<TaskPaths>>,
     pub(crate) name_server: NameServer,
@@ -342,7 +342,7 @@ impl TaskLoop {
             if monitors.needs_netns()
                 && let Ok(netns) = self.controller.netns().await
             {
-                let (measured, routes) = (&self.sinks.measured, self.kernel.routes());
+                let (measured, routes) = (&self.sinks.measured, self.dataplane.routes());
                 monitors.start(&self.task, netns, self.peers.as_ref(), measured, routes);
             }
             tokio::select! {
@@ -531,7 +531,7 @@ impl TaskLoop {
             let netns = self.controller.netns().await.map_err(|error| error.to_string())?;
             self.paths.mark_unchanged();
             let name_server = pid.map(|pid| (&self.name_server, pid));
-            match network::attach(&self.kernel, &self.task, &netns, name_server).await {
+            match network::attach(&self.dataplane, &self.task, &netns, name_server).await {
                 Ok(registration) => {
                     self.attached(registration);
                     return Ok(());
@@ -550,7 +550,7 @@ impl TaskLoop {
         netns: Option<OwnedFd>,
         pid: u32,
     ) -> impl Future<Output = Option<Registration>> + use<> {
-        let (kernel, task) = (self.kernel.clone(), self.task.clone());
+        let (dataplane, task) = (self.dataplane.clone(), self.task.clone());
         // The task was told whom to ask when it began, and its host may ask others by now.
         let is_new = self.registration.is_none() && task.predefined_network().is_none();
         let name_server = self.name_server.clone();
@@ -558,9 +558,9 @@ impl TaskLoop {
             let (netns, name_server) = (netns?, is_new.then_some((&name_server, pid)));
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);
             loop {
-                match network::attach(&kernel, &task, &netns, name_server).await {
+                match network::attach(&dataplane, &task, &netns, name_server).await {
                     Ok(registration) => return registration,
-                    Err(NetworkError::Kernel(KernelError::Stopped)) => return None,
+                    Err(NetworkError::Dataplane(DataplaneError::Stopped)) => return None,
                     Err(error) => {
                         tracing::warn!(task.id = %task.id, %error, "failed to reattach the task's network");
                         sleep(backoff.next_delay()).await;
@@ -587,7 +587,7 @@ impl TaskLoop {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
             let removed = self.controller.remove().await.map_err(|error| error.to_string());
-            let detached = self.kernel.detach(self.task.id.clone(), Vec::new()).await;
+            let detached = self.dataplane.detach(self.task.id.clone(), Vec::new()).await;
             // The one is tried also when the other failed.
             match (removed, detached) {
                 (Ok(()), Ok(())) => return,

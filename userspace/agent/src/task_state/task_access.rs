@@ -22,9 +22,9 @@ use shoal_api::{
 use shoal_shim::protocol::{self, CONFIG, LAYER, Source};
 use tokio::time::timeout;
 
+use crate::dataplane::DataplaneClient;
 use crate::executor::{Controller, Executor, ExecutorError, RunState, health};
 use crate::host::eviction::bytes_below;
-use crate::kernel::Kernel;
 use crate::leader::publisher::piece;
 use crate::task_state::disk::TaskFiles;
 use crate::task_state::observations::Observations;
@@ -52,7 +52,7 @@ pub struct TaskAccess {
     pub(crate) tasks_dir: PathBuf,
     pub(crate) node: NodeFacts,
     pub(crate) executor: Arc<dyn Executor>,
-    pub(crate) kernel: Kernel,
+    pub(crate) dataplane: DataplaneClient,
     pub(crate) observations: Observations,
 }
 
@@ -87,7 +87,7 @@ impl TaskAccess {
     /// The overlay networks that these tasks are on, unless they have ended.
     #[must_use]
     pub fn networks(&self, tasks: &[Task]) -> Vec<Network> {
-        let names = self.kernel.names().borrow().clone();
+        let names = self.dataplane.names().borrow().clone();
         let attached = tasks.iter().filter(|task| !task.state().is_terminal());
         let by_id: BTreeMap<&str, &Attachment> =
             attached.flat_map(|task| &task.attachments).map(|it| (&*it.network_id, it)).collect();

@@ -23,7 +23,7 @@ pub(crate) use self::findings::Findings;
 use self::listeners::Listeners;
 use self::outliers::OutlierMonitor;
 use self::ready_check::ReadyCheck;
-use crate::kernel::Routes;
+use crate::dataplane::Routes;
 use crate::peers::Peers;
 use crate::readiness;
 use crate::usage::MeasuredTasks;

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::findings::Findings;
 use super::listeners::Listeners;
-use crate::kernel::Routes;
+use crate::dataplane::Routes;
 use crate::peers::{Peers, Survey};
 use crate::task_state::observations::now_ns;
 use crate::usage::{ClientEvents, MeasuredTasks};

@@ -15,7 +15,7 @@ use shoal_routing::meter::{ConnectionEvent, FlowRecord, Meter, TaskKey};
 use tokio::sync::{mpsc, watch};
 
 use super::tasks::MeasuredTasks;
-use crate::kernel::Routes;
+use crate::dataplane::Routes;
 
 /// Between two looks at the kernel's buffer.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -28,7 +28,7 @@ pub(crate) async fn report(sampler: Sampler, mut client: DispatcherClient<Channe
                 Ok(Ok(response)) => {
                     let ReportUsageResponse { period_ns, local_budgets } = response.into_inner();
                     wanted = Duration::from_nanos(period_ns);
-                    sampler.kernel.set_local_budgets(local_budgets).await;
+                    sampler.dataplane.set_local_budgets(local_budgets).await;
                 }
                 // A manager of an older release.
                 Ok(Err(status)) if status.code() == Code::Unimplemented => {

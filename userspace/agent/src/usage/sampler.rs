@@ -17,7 +17,7 @@ use super::flow_log::{FlowFilter, FlowLog};
 use super::host;
 use super::ledger::{Ledger, ServiceFigures};
 use super::tasks::MeasuredTasks;
-use crate::kernel::{Kernel, KernelError, RingOwners};
+use crate::dataplane::{DataplaneClient, DataplaneError, RingOwners};
 
 /// Services with ingress figures of their own; in a scrape, the rest are summed up.
 const INGRESS_MAX: usize = 1_000;
@@ -33,7 +33,7 @@ const WALK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub struct Sampler {
     tasks: MeasuredTasks,
-    pub(super) kernel: Kernel,
+    pub(super) dataplane: DataplaneClient,
     state: Arc<Mutex<State>>,
     flow_log: FlowLog,
 }
@@ -90,22 +90,22 @@ impl Sampler {
     /// * `node_name` - this node's.
     pub(crate) fn new(
         tasks: MeasuredTasks,
-        kernel: Kernel,
+        dataplane: DataplaneClient,
         ledger: PathBuf,
         node_name: &str,
     ) -> Self {
         let (ingress, other_ingress, occupancy, reported, read_cost) = Default::default();
         let ledger = Ledger::new(ledger);
         let state = State { ledger, ingress, other_ingress, occupancy, reported, read_cost };
-        let flow_log = FlowLog::new(tasks.clone(), kernel.routes(), node_name);
-        Self { tasks, kernel, state: Arc::new(Mutex::new(state)), flow_log }
+        let flow_log = FlowLog::new(tasks.clone(), dataplane.routes(), node_name);
+        Self { tasks, dataplane, state: Arc::new(Mutex::new(state)), flow_log }
     }
 
     /// Reads all counters.
     ///
     /// # Errors
     /// The agent was shut down.
-    pub async fn figures(&self) -> Result<Figures, KernelError> {
+    pub async fn figures(&self) -> Result<Figures, DataplaneError> {
         self.sampled(|state, tasks, now| {
             let services = state.ledger.figures(&mut tasks.lock(), now);
             state.ledger.save();
@@ -135,15 +135,16 @@ impl Sampler {
 
     /// The rates since the last call, of which the first has none, and the CPU time that it took to
     /// read the counters. The walk of the maps has a budget of its own.
-    pub(super) async fn sample(&self) -> Result<(Option<NodeSample>, Duration), KernelError> {
+    pub(super) async fn sample(&self) -> Result<(Option<NodeSample>, Duration), DataplaneError> {
         self.sampled(|state, tasks, now| (state.sample(tasks, now), state.read_cost)).await
     }
 
     async fn sampled<T: Send + 'static>(
         &self,
         then: fn(&mut State, &MeasuredTasks, Instant) -> T,
-    ) -> Result<T, KernelError> {
-        let (owners, Self { tasks, state, .. }) = (self.kernel.ring_owners().await?, self.clone());
+    ) -> Result<T, DataplaneError> {
+        let (owners, Self { tasks, state, .. }) =
+            (self.dataplane.ring_owners().await?, self.clone());
         let work = move || {
             let mut state = state.lock();
             let now = Instant::now();
@@ -153,7 +154,7 @@ impl Sampler {
             });
             then(&mut state, &tasks, now)
         };
-        spawn_blocking(work).await.map_err(|_| KernelError::Stopped)
+        spawn_blocking(work).await.map_err(|_| DataplaneError::Stopped)
     }
 }
 

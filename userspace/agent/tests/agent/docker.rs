@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::common::disk::StateDisk;
+use crate::common::driver::Event;
 use crate::common::eventually;
-use crate::common::lower::Event;
 use crate::common::manager::Manager;
 use crate::common::node::{Node, alive, signal, task};
 use crate::{hostile, volumes};
@@ -61,7 +61,7 @@ impl Host {
         config.runtime = Runtime::Docker;
         config.docker_socket = self.lab.engine_socket("n1");
         change(&mut config);
-        Agent::start(config, self.node.kernel.clone()).unwrap()
+        Agent::start(config, Box::new(self.node.kernel.clone())).unwrap()
     }
 
     /// Starts an agent whose engine has the image that was made to break out.

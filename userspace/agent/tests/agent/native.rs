@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::common::lower::Event;
+use crate::common::driver::Event;
 use crate::common::manager::Manager;
 use crate::common::node::{Node, alive, script, signal, task};
 use crate::common::{eventually, root};
@@ -205,8 +205,8 @@ async fn without_a_manager_a_restarted_daemon_keeps_its_tasks_and_touches_no_tab
     })
     .await;
     assert!(alive(pid));
-    assert_eq!(agent.held_index(), 0);
-    assert_eq!(agent.counters().await.unwrap()["forwarded"], (2, 128));
+    assert_eq!(agent.handle().dataplane.held_index(), 0);
+    assert_eq!(agent.handle().dataplane.counters().await.unwrap()["forwarded"], (2, 128));
 }
 
 #[tokio::test]
@@ -437,7 +437,7 @@ async fn the_daemons_own_directory_is_hidden_from_tasks_of_the_hosts_root() {
     let (node, manager) = (Node::new(), Manager::start().await);
     let mut config = node.config(&[&manager.addr]);
     config.state_dir = link.join("state");
-    let _agent = shoal_agent::Agent::start(config, node.kernel.clone()).unwrap();
+    let _agent = shoal_agent::Agent::start(config, Box::new(node.kernel.clone())).unwrap();
     let real = directory.path().join("real");
     let look = format!("ls -A {0}; ls -A {0}/state | wc -l", real.display());
     manager.put(script("t1", &look));

@@ -51,7 +51,7 @@ async fn the_agent_goes_on_with_a_manager_that_it_learnt_of() {
     first.held(1).await;
     drop(first);
     second.held(9).await;
-    assert_eq!(agent.held_index(), 9);
+    assert_eq!(agent.handle().dataplane.held_index(), 9);
     // And after a restart too, though the only address it was given is dead.
     agent.shutdown().await;
     second.state.lock().heartbeats.clear();
@@ -72,7 +72,7 @@ async fn a_connection_that_outlived_its_certificate_is_made_anew_to_the_same_man
     }
     first.held(1).await;
     assert_eq!((first.state.lock().requests.len(), second.state.lock().requests.len()), (2, 0));
-    assert_eq!(*agent.refused().borrow(), None, "nobody refuses the node");
+    assert_eq!(*agent.handle().refused.borrow(), None, "nobody refuses the node");
 }
 
 #[tokio::test]
@@ -140,7 +140,11 @@ async fn managers_hear_how_the_kernel_is_when_that_is_another() {
     eventually("many heartbeats", beats).await;
     let kernels = std::mem::take(&mut manager.state.lock().kernels);
     let [kernel] = kernels.as_slice() else { panic!("not said once: {kernels:?}") };
-    assert_eq!((&kernel.dataplane[..], &kernel.troubles), (&["kernel=memory".into()][..], &vec![]));
+    assert_eq!(
+        (kernel.dataplane.as_ref().map(|it| it.mtu), &kernel.troubles),
+        (Some(1400), &vec![])
+    );
+    assert!(kernel.dataplane_pairs.contains(&"mtu=1400".into()), "release 0.3.0 reads these");
     node.kernel.0.lock().failures = 1;
     manager.put(finished("t1"));
     eventually("trouble that comes and goes", || {
@@ -235,8 +239,12 @@ async fn a_task_that_ran_here_and_left_no_trace_is_not_started_again() {
 async fn simulated_tasks_go_the_same_ways_as_real_ones() {
     let (node, manager, executor) = (Node::new(), Manager::start().await, Simulated::default());
     let config = node.config(&[&manager.addr]);
-    let agent =
-        Agent::start_with(config.clone(), node.kernel.clone(), Arc::new(executor.clone())).unwrap();
+    let agent = Agent::start_with(
+        config.clone(),
+        Box::new(node.kernel.clone()),
+        Arc::new(executor.clone()),
+    )
+    .unwrap();
     for number in 0..200 {
         manager.put(script(&format!("t{number}"), ""));
     }
@@ -247,7 +255,8 @@ async fn simulated_tasks_go_the_same_ways_as_real_ones() {
     agent.shutdown().await;
     assert_eq!(executor.running(), 199);
     let _agent =
-        Agent::start_with(config, node.kernel.clone(), Arc::new(executor.clone())).unwrap();
+        Agent::start_with(config, Box::new(node.kernel.clone()), Arc::new(executor.clone()))
+            .unwrap();
     manager.desire("t8", TaskState::Shutdown);
     assert_eq!(manager.reached("t8", TaskState::Complete).await.state(), TaskState::Shutdown);
     for number in 0..200 {
@@ -277,7 +286,7 @@ async fn a_name_that_was_given_once_leads_to_managers_that_all_have_moved() {
     let name = format!("localhost:{}", manager.addr.rsplit_once(':').unwrap().1);
     let agent = node.agent(&[&name]);
     manager.held(1).await;
-    assert_eq!(agent.managers(), ["127.0.0.1:1", "127.0.0.1:2", name.as_str()]);
+    assert_eq!(*agent.handle().managers.borrow(), ["127.0.0.1:1", "127.0.0.1:2", name.as_str()]);
     agent.shutdown().await;
     manager.state.lock().heartbeats.clear();
     let _agent = node.agent(&[]);
@@ -290,7 +299,7 @@ async fn what_the_cluster_wants_of_the_certificate_is_told_to_the_daemon() {
     let first = Standing { issuer_digest: "a".into(), ..Standing::default() };
     manager.state.lock().standing = Some(first.clone());
     let agent = node.agent(&[&manager.addr]);
-    let mut standing = agent.standing();
+    let mut standing = agent.handle().standing.clone();
     let seen = standing.wait_for(Option::is_some).await.unwrap().clone();
     assert_eq!(seen, Some(first));
     let second = Standing { role: NodeRole::Manager.into(), ..Standing::default() };
@@ -306,7 +315,7 @@ async fn heartbeats_name_the_certificates_root_and_follow_a_new_period_and_a_new
     manager.state.lock().heartbeat_ms = 60_000;
     let config = node.config(&[&manager.addr]);
     let credentials = config.credentials.clone();
-    let _agent = Agent::start(config, node.kernel.clone()).unwrap();
+    let _agent = Agent::start(config, Box::new(node.kernel.clone())).unwrap();
     manager.held(1).await;
     assert_eq!(*manager.state.lock().issuers.last().unwrap(), pki::digest());
 
@@ -327,7 +336,7 @@ async fn a_node_that_was_removed_says_so_and_asks_ever_more_rarely() {
     let (node, manager) = (Node::new(), Manager::start().await);
     let agent = node.agent(&[&manager.addr]);
     manager.held(1).await;
-    let mut refused = agent.refused();
+    let mut refused = agent.handle().refused.clone();
     assert_eq!(*refused.borrow(), None);
 
     let why = "node node1 was removed from the cluster";
@@ -351,7 +360,8 @@ async fn only_a_manager_that_says_removed_ends_a_nodes_tasks() {
     let (node, manager, executor) = (Node::new(), Manager::start().await, Simulated::default());
     let config = node.config(&[&manager.addr]);
     let _agent =
-        Agent::start_with(config, node.kernel.clone(), Arc::new(executor.clone())).unwrap();
+        Agent::start_with(config, Box::new(node.kernel.clone()), Arc::new(executor.clone()))
+            .unwrap();
     manager.put(script("t1", ""));
     eventually("it runs", || (executor.running() == 1).then_some(())).await;
 
@@ -377,7 +387,9 @@ async fn only_a_manager_that_says_removed_ends_a_nodes_tasks() {
 async fn a_node_that_leaves_keeps_no_task_and_no_file_of_the_agent() {
     let (node, manager, executor) = (Node::new(), Manager::start().await, Simulated::default());
     let config = node.config(&[&manager.addr]);
-    let agent = Agent::start_with(config, node.kernel.clone(), Arc::new(executor.clone())).unwrap();
+    let agent =
+        Agent::start_with(config, Box::new(node.kernel.clone()), Arc::new(executor.clone()))
+            .unwrap();
     for number in 0..20 {
         manager.put(script(&format!("t{number}"), ""));
     }

@@ -35,7 +35,10 @@ impl Datapath {
             (up, down) if up == down => up.to_owned(),
             (up, down) => format!("{up}/{down}"),
         });
-        Self { form, xdp: entry.1.setting("xdp").map(str::to_owned) }
+        Self {
+            form,
+            xdp: entry.1.dataplane_status().map(|it| it.xdp).filter(|xdp| !xdp.is_empty()),
+        }
     }
 }
 

@@ -17,10 +17,12 @@ pub fn markdown(run: &mut Run) -> String {
     for (number, host) in (1..).zip(&mut run.hosts) {
         host.name = format!("node{number}");
         let history = &mut host.history;
+        history.last.dataplane = history.last.dataplane_status();
+        let xdp = history.last.dataplane.as_mut().map(|status| &mut status.xdp);
         let nics = history.last.nics.iter_mut();
         let texts = nics.flat_map(|nic| [&mut nic.name, &mut nic.bond, &mut nic.reason]);
         let changes = history.changes.iter_mut().map(|change| &mut change.nic);
-        for text in texts.chain(changes).chain(&mut history.last.dataplane) {
+        for text in texts.chain(changes).chain(xdp) {
             *text = without_addresses(text);
         }
     }

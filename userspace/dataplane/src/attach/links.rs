@@ -14,6 +14,7 @@ use aya::programs::tc::{SchedClassifierLink, TcAttach, TcHandle};
 use aya::programs::{LinkOrder, ProgramFd, SchedClassifier, TcAttachType};
 use shoal_datapath::abi::maps::{STAGES, XDP_STAGE};
 use shoal_datapath::abi::{programs, tail_calls};
+use shoal_routing::driver::TcHook;
 use tracing::{debug, info};
 
 use crate::attach::clsact::{attach_clsact, clsact_handle, detach_clsact};
@@ -42,10 +43,10 @@ pub(crate) enum Tc {
 }
 
 impl Tc {
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn hook(self) -> TcHook {
         match self {
-            Self::Tcx => "tcx",
-            Self::Clsact => "clsact",
+            Self::Tcx => TcHook::Tcx,
+            Self::Clsact => TcHook::Clsact,
         }
     }
 }

@@ -13,9 +13,9 @@ use shoal_datapath::abi::{
     DIRECT_BY_UPLINK, DIRECT_RETURN, HAS_FLOATING, NODE_LOCAL, SENDS_ENCRYPTED, SEVERAL_UPLINKS,
     TUNNEL_IN_VPN, VIA_INGRESS,
 };
+use shoal_routing::driver::{DataplaneStatus, NicHook};
 use shoal_routing::floating::{Announce, Floating};
 use shoal_routing::ipsec::Table;
-use shoal_routing::lower::NicHook;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -258,11 +258,11 @@ impl Uplinks {
         each.chain([held.data_path.mtu]).min().unwrap_or_default()
     }
 
-    /// Their names, how XDP runs there, and how replies leave.
-    pub(crate) fn chosen(&self) -> [String; 3] {
+    /// Returns the uplinks' share of the status: their names, XDP modes and reply modes.
+    pub(crate) fn status(&self) -> DataplaneStatus {
         let held = self.held.lock();
         let serving = held.all.iter().filter(|it| it.refusal.is_none());
-        let names: Vec<&str> = serving.map(|it| it.interface.name.as_str()).collect();
+        let uplinks = serving.map(|it| it.interface.name.clone()).collect();
         let xdp = held.in_words(|uplink| match held.xdp.hook_of(uplink.interface.index) {
             NicHook::Tc => "off",
             NicHook::Xdp => "native",
@@ -270,7 +270,7 @@ impl Uplinks {
         });
         let replies =
             held.in_words(|it| if held.is_direct(&self.options, it) { "dsr" } else { "tunnel" });
-        [names.join(","), xdp, replies]
+        DataplaneStatus { uplinks, xdp, replies, ..DataplaneStatus::default() }
     }
 
     /// The interfaces with an address that serve no published ports, each with the reason.

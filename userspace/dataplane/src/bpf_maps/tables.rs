@@ -19,8 +19,8 @@ use shoal_datapath::abi::{
 };
 use shoal_datapath::lb::search_budget::Purpose;
 use shoal_routing::Plan;
+use shoal_routing::driver::ProbeResponses;
 use shoal_routing::encryption::Encryption;
-use shoal_routing::lower::ProbeResponses;
 
 use crate::bpf::sys;
 use crate::bpf_maps::bindings::Bindings;

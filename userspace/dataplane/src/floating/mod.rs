@@ -16,8 +16,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use shoal_loops::supervise;
 use shoal_routing::Plan;
+use shoal_routing::driver::FloatingReport;
 use shoal_routing::floating::Floating;
-use shoal_routing::lower::FloatingReport;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

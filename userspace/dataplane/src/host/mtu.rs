@@ -1,8 +1,8 @@
 //! The MTUs of a task's interface: what it sends must fit the underlay with all headers around it.
 
 use shoal_datapath::abi::{OVERHEAD, OVERHEAD_IPV6};
+use shoal_routing::driver::{EGRESS_ADDRESS, TaskLink};
 use shoal_routing::encryption::TaskPaths;
-use shoal_routing::lower::{EGRESS_ADDRESS, TaskLink};
 
 /// Linux turns IPv6 off on an interface with a smaller MTU.
 const IPV6_MIN: u32 = 1_280;

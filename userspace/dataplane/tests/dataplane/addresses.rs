@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use crate::common::{BlockOn as _, Host, array, load, pinned, plan, until};
 use aya::maps::{HashMap, MapData};
 use shoal_datapath::abi::{ADDRESSES_MAX, Address, Config, SERVES, maps};
-use shoal_routing::Lower;
+use shoal_routing::DataplaneDriver;
 
 fn serving(host: &Host) -> BTreeSet<IpAddr> {
     let map: HashMap<MapData, Address, u32> =

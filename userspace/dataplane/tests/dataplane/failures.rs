@@ -13,7 +13,7 @@ use aya::programs::{SchedClassifier, TcAttachType};
 use nix::net::if_::InterfaceFlags;
 use shoal_datapath::abi::{Config, maps};
 use shoal_dataplane::{Dataplane, Options, TcMode, XdpMode};
-use shoal_routing::{Detachment, Lower};
+use shoal_routing::{DataplaneDriver, Detachment};
 
 /// A host whose uplink has no native XDP.
 fn without_native_xdp() -> Host {

@@ -9,7 +9,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_datapath::abi::{Config, Flow, FlowKey, OPEN_OVERFLOW_MIN, maps};
 use shoal_datapath::wire::protocol::TCP;
 use shoal_dataplane::Dataplane;
-use shoal_routing::Lower as _;
+use shoal_routing::DataplaneDriver as _;
 use shoal_tests::needs_root;
 
 use crate::common::cluster::{Cluster, ask, connect, counted, line, node};
@@ -59,7 +59,7 @@ impl Full {
     /// Sweeps once, and gives the troubles after that.
     fn sweep(&self, is_abandoned: fn(&FlowKey) -> bool) -> Vec<String> {
         self.with(move |dataplane| {
-            dataplane.meter().unwrap().sweep_flows(&is_abandoned);
+            dataplane.handles().meter.unwrap().sweep_flows(&is_abandoned);
             dataplane.troubles()
         })
     }
@@ -125,7 +125,7 @@ fn a_larger_flows_max_takes_effect_at_a_restart_and_keeps_all_connections() {
     let mut full = Full::new();
     full.cluster.hosts[0].options.flows_max = Some(24_000);
     full.restart();
-    assert!(full.with(Dataplane::choices).contains(&("flows_max".into(), "24000".into())));
+    assert_eq!(full.with(Dataplane::status).flows_max, 24_000);
     assert_eq!(full.sweep(|_| false), Vec::<String>::new());
     full.assert_takes_connections();
     assert_eq!(

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener};
 
 use shoal_datapath::abi::Frontend;
 use shoal_dataplane::{TcMode, XdpMode};
-use shoal_routing::{Lower, Plan};
+use shoal_routing::{DataplaneDriver, Plan};
 use shoal_tests::lab::netns::Netns;
 use shoal_tests::needs_root;
 

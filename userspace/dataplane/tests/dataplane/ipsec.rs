@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use aya::programs::{SchedClassifier, TcAttachType};
 use shoal_dataplane::{Dataplane, TcMode, XdpMode};
-use shoal_routing::Lower as _;
 use shoal_tests::needs_root;
 
 use crate::common::cluster::{CLIENT, CLIENT6, Cluster, ask, counted, node, udp_to};

@@ -17,7 +17,7 @@ use shoal_datapath::abi::{
 };
 use shoal_dataplane::{Options, TcMode, WHOLE_EVERY, XdpMode, unload};
 use shoal_routing::keys::frontend_key;
-use shoal_routing::{Lower, Plan};
+use shoal_routing::{DataplaneDriver, Plan};
 
 #[test]
 fn a_plan_is_read_back_as_it_was_written() {
@@ -106,14 +106,13 @@ fn a_pinned_flow_table_grows_at_a_restart_and_shrinks_only_at_a_reboot() {
     needs_root!();
     let mut host = Host::alone();
     for (flows_max, held, pending) in
-        [(1_200, "1200", None), (2_400, "2400", None), (1_800, "2400", Some("1800"))]
+        [(1_200, 1_200, None), (2_400, 2_400, None), (1_800, 2_400, Some(1_800))]
     {
         host.options.flows_max = Some(flows_max);
         host.ns.block_on(|| async {
             let dataplane = load(&host.options).await;
-            let choices = dataplane.choices();
-            let of = |name| choices.iter().find(|(key, _)| key == name).map(|(_, it)| it.as_str());
-            assert_eq!([of("flows_max"), of("flows_max_after_reboot")], [Some(held), pending]);
+            let status = dataplane.status();
+            assert_eq!((status.flows_max, status.flows_max_after_reboot), (held, pending));
             assert_eq!(dataplane.troubles(), Vec::<String>::new());
         });
     }
@@ -427,10 +426,8 @@ fn the_choice_of_hooks_is_kept_and_can_be_changed() {
         host.options.xdp = xdp;
         host.options.tc = tc;
         for _ in 0..2 {
-            let choices = host.ns.block_on(|| async { load(&host.options).await.choices() });
-            let chosen =
-                |name: &str| choices.iter().find(|(known, _)| known == name).unwrap().1.clone();
-            assert_eq!((chosen("xdp").as_str(), chosen("tc").as_str()), (wanted_xdp, wanted_tc));
+            let status = host.ns.block_on(|| async { load(&host.options).await.status() });
+            assert_eq!((status.xdp.as_str(), status.tc().name()), (wanted_xdp, wanted_tc));
             let interface = host.ns.sh("ip link show eth0");
             assert_eq!(interface.contains("xdpgeneric"), wanted_xdp == "generic");
             assert_eq!(interface.contains("prog/xdp"), wanted_xdp != "off", "{interface}");

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use aya::maps::PerCpuArray;
 use shoal_datapath::abi::{NextHop, maps};
 use shoal_dataplane::{TcMode, XdpMode};
-use shoal_routing::Lower;
+use shoal_routing::DataplaneDriver;
 use shoal_tests::lab::wait_for;
 use shoal_tests::needs_root;
 
@@ -75,7 +75,8 @@ fn clients_share_their_routes_next_hop_and_follow_routes_rules_and_a_new_gateway
     needs_root!();
     for xdp in [XdpMode::Native, XdpMode::Off] {
         let mut cluster = Cluster::of(2, &[task(7, 2)], xdp, TcMode::Auto);
-        let (host, watchdog) = (&cluster.hosts[0].ns, cluster.daemons[0].with(Lower::watchdog));
+        let (host, watchdog) =
+            (&cluster.hosts[0].ns, cluster.daemons[0].with(|it| it.handles().watchdog));
         let serves = |source: [u8; 4]| {
             watchdog.iter().for_each(|feed| feed(1));
             is_served(&cluster, source.into())

@@ -6,7 +6,7 @@ use std::net::TcpListener;
 
 use crate::common::{BlockOn as _, Host, PORT, load, plan, task};
 use shoal_datapath::abi::{ANY_IPV4, LEFT_TO_HOST};
-use shoal_routing::{Lower, Plan};
+use shoal_routing::{DataplaneDriver, Plan};
 
 #[test]
 fn who_listens_on_a_port_keeps_it_and_who_comes_later_cannot_have_it() {

@@ -10,8 +10,8 @@ use nix::sys::socket::{
 };
 use shoal_datapath::abi::REFUSES_NEW;
 use shoal_dataplane::{TcMode, XdpMode};
-use shoal_routing::lower::{Filter, probe};
-use shoal_routing::{Lower, Teller};
+use shoal_routing::driver::{Filter, probe};
+use shoal_routing::{DataplaneDriver, Teller};
 use shoal_tests::needs_root;
 
 use crate::common::cluster::{Cluster, RESPONSE_TIMEOUT, ask, connect, line, node, udp_to};
@@ -44,7 +44,7 @@ fn kernels_answer_and_store_probes_without_a_daemon() {
         let stack_of_two = two.ns.run(raw);
         one.ns.block_on(|| async {
             let mut dataplane = load(&one.options).await;
-            let responses = dataplane.probe_responses().unwrap();
+            let responses = dataplane.handles().probe_responses.unwrap();
             let socket = raw();
             let check = |round| {
                 send(&socket, probe::KIND_REACHABILITY, round);

@@ -18,7 +18,7 @@ use shoal_api::{
     RouteService, RouteVirtualIp, assignment_change::Item,
 };
 use shoal_datapath::abi::{RING_SIZE, Ring};
-use shoal_routing::{Lower, State};
+use shoal_routing::{DataplaneDriver, State};
 
 /// The network that all services are on.
 const OVERLAY: u32 = 4_096;

@@ -11,7 +11,7 @@ use aya::maps::{HashMap, MapData};
 use shoal_datapath::abi::{Endpoint, EndpointKey, Flow, FlowKey, maps};
 use shoal_dataplane::TcMode;
 use shoal_routing::keys::address_bytes;
-use shoal_routing::{Detachment, Lower, NAME_SERVER, NAME_SERVER_PORT, TaskLink};
+use shoal_routing::{DataplaneDriver, Detachment, NAME_SERVER, NAME_SERVER_PORT, TaskLink};
 
 #[test]
 fn a_task_gets_its_interface_and_loses_it() {

@@ -14,7 +14,7 @@ use shoal_datapath::abi::maps;
 use shoal_dataplane::inspect::{MapReader, Protocol, Refusal};
 use shoal_dataplane::trace_event::{Event, Filter, Hook, Reason, TracedPacket, Verdict};
 use shoal_dataplane::{TcMode, XdpMode};
-use shoal_routing::{Lower as _, Teller, Told};
+use shoal_routing::{DataplaneDriver as _, Teller, Told};
 
 /// Who keeps what is told.
 #[derive(Clone, Default)]

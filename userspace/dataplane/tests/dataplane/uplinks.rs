@@ -15,7 +15,7 @@ use crate::common::{
 use shoal_datapath::nat::host_link;
 use shoal_datapath::wire::ip::{V4, V6};
 use shoal_dataplane::{Dataplane, TcMode, XdpMode, unload};
-use shoal_routing::{Lower, TaskLink};
+use shoal_routing::{DataplaneDriver, TaskLink};
 
 /// The outer network's client and way out.
 const OUTER: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 100);
@@ -84,12 +84,6 @@ fn programs(host: &Host, interface: &str) -> [usize; 3] {
     ]
 }
 
-/// What the data plane says that it has chosen.
-fn chosen(dataplane: &Dataplane, name: &str) -> String {
-    let choices = dataplane.choices();
-    choices.into_iter().find(|(known, _)| known == name).unwrap().1
-}
-
 /// Gives a host another link that leads nowhere.
 fn plug(host: &Host, interface: &str) {
     host.ns.sh(&format!(
@@ -119,10 +113,10 @@ fn a_link_is_taken_up_when_it_leads_out_and_let_go_without_an_address() {
                 plug(&host, "eth1");
                 host.ns.sh(LEADS_OUT);
                 becomes("eth1", on).await;
-                assert_eq!(chosen(&dataplane, "uplink"), "eth0,eth1");
+                assert_eq!(dataplane.status().uplinks.join(","), "eth0,eth1");
                 // With a new name, and while its route is away, it goes on.
                 host.ns.sh("ip link set eth1 down; ip link set eth1 name wan; ip link set wan up");
-                until(|| match chosen(&dataplane, "uplink") {
+                until(|| match dataplane.status().uplinks.join(",") {
                     now if now == "eth0,wan" => Ok(()),
                     now => Err(now),
                 })
@@ -130,7 +124,7 @@ fn a_link_is_taken_up_when_it_leads_out_and_let_go_without_an_address() {
                 assert_eq!(programs(&host, "wan"), on);
                 host.ns.sh("ip addr flush dev wan");
                 becomes("wan", [0; 3]).await;
-                assert_eq!(chosen(&dataplane, "uplink"), "eth0");
+                assert_eq!(dataplane.status().uplinks.join(","), "eth0");
                 host.ns.sh("ip link set wan down; ip link set wan name eth1; ip link set eth1 up");
                 host.ns.sh(LEADS_OUT);
                 becomes("eth1", on).await;
@@ -182,7 +176,7 @@ fn xdp_stays_where_the_address_comes_and_goes_with_it() {
         drop(dataplane);
         host.ns.sh("ip addr flush dev eth1");
         let dataplane = load(&host.options).await;
-        assert_eq!(chosen(&dataplane, "uplink"), "eth0,eth1");
+        assert_eq!(dataplane.status().uplinks.join(","), "eth0,eth1");
         assert_eq!(programs(&host, "eth1"), [1, 0, 1]);
     });
 }
@@ -199,7 +193,7 @@ fn an_interface_that_refused_xdp_is_not_asked_again() {
              ethtool -L far-eth1 tx 2; ip link set far-eth1 up; ip link set eth1 up");
         host.ns.sh(LEADS_OUT);
         let becomes = async |dataplane: &Dataplane, wanted: &str| {
-            until(|| match chosen(dataplane, "xdp") {
+            until(|| match dataplane.status().xdp {
                 now if now == wanted => Ok(()),
                 now => Err(now),
             })
@@ -270,14 +264,14 @@ fn neither_unloading_nor_a_first_start_that_fails_leaves_anything_on_any_uplink(
         host.ns.block_on(|| async {
             let dataplane = load(&options).await;
             assert_eq!(["eth0", "eth1"].map(|interface| programs(&host, interface)), [on; 2]);
-            assert_eq!(chosen(&dataplane, "xdp"), "native");
+            assert_eq!(dataplane.status().xdp, "native");
             drop(dataplane);
             unload(&options).await.unwrap();
 
             // The data path's own interface refuses XDP, which one beside it may.
             options.uplinks = vec!["eth*".into(), "mv0".into()];
             let dataplane = load(&options).await;
-            assert_eq!(chosen(&dataplane, "xdp"), "eth0:native,eth1:native,mv0:off");
+            assert_eq!(dataplane.status().xdp, "eth0:native,eth1:native,mv0:off");
             drop(dataplane);
             unload(&options).await.unwrap();
             options.data_path_addr = [198, 51, 100, 1].into();

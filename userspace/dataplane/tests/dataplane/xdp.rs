@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_dataplane::{XdpMode, attach_at_boot};
-use shoal_routing::Lower as _;
-use shoal_routing::lower::Filter;
+use shoal_routing::DataplaneDriver as _;
+use shoal_routing::driver::Filter;
 use shoal_tests::needs_root;
 
 use crate::common::{BlockOn as _, Host, load, names, until};

@@ -26,6 +26,7 @@ impl Kernels {
             report.xdp_percent.take_if(|percent| *percent > 100);
             let KernelReport {
                 dataplane,
+                dataplane_pairs,
                 troubles,
                 warnings,
                 silent_nodes,
@@ -36,15 +37,19 @@ impl Kernels {
                 kernel_release,
                 ..
             } = &mut report;
-            let lists = [dataplane, troubles, warnings, silent_nodes, narrow_nodes, lost_nodes];
+            let lists =
+                [dataplane_pairs, troubles, warnings, silent_nodes, narrow_nodes, lost_nodes];
             let floating =
                 floating.iter_mut().flat_map(|it| [&mut it.ip, &mut it.mac, &mut it.interface]);
             let nics = nics
                 .iter_mut()
                 .flat_map(|it| [&mut it.name, &mut it.driver, &mut it.bond, &mut it.reason]);
-            for text in
-                lists.into_iter().flatten().chain(floating).chain(nics).chain([kernel_release])
-            {
+            let status = dataplane.iter_mut().flat_map(|it| {
+                let modes = [&mut it.xdp, &mut it.xdp_setting, &mut it.replies];
+                it.uplinks.iter_mut().chain(modes).chain([&mut it.vxlan_device, &mut it.not_served])
+            });
+            let nested = floating.chain(nics).chain(status);
+            for text in lists.into_iter().flatten().chain(nested).chain([kernel_release]) {
                 *text = terminal(text).into_owned();
             }
             self.0.insert(node_id.to_owned(), report);
@@ -83,6 +88,9 @@ mod tests {
         assert_eq!(kernels.0.len(), 1);
         kernels.heard("a", KernelReport { troubles: vec!["\u{1b}".into()], ..report(4) });
         assert_eq!(kernels.0["a"].troubles, [r"\u{1b}"]);
+        let status = shoal_api::DataplaneStatus { not_served: "\u{1b}".into(), ..<_>::default() };
+        kernels.heard("a", KernelReport { dataplane: Some(status), ..report(4) });
+        assert_eq!(kernels.0["a"].dataplane_status().unwrap().not_served, r"\u{1b}");
         let nic = shoal_api::NicReport { reason: "\u{1b}".into(), ..<_>::default() };
         kernels
             .heard("a", KernelReport { nics: vec![nic; 99], xdp_percent: Some(101), ..report(5) });

@@ -27,6 +27,7 @@ pub type Reply = oneshot::Sender<Result<WriteResult, Refusal>>;
 pub type Messages = mpsc::Sender<Result<SessionMessage, Status>>;
 
 /// What the loop is asked to do.
+#[expect(clippy::large_enum_variant, reason = "the largest, the heartbeat, is the most frequent")]
 pub enum Command {
     /// A user's or node's write.
     Write {

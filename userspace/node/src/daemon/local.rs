@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::{Duration, UNIX_EPOCH};
 
-use shoal_agent::{AccessError, AttachedContainers, FlowFilter, PrepareError, TaskAccess};
+use shoal_agent::{AccessError, AgentHandle, AttachedContainers, FlowFilter, PrepareError};
 use shoal_api::local_server::Local as Service;
 use shoal_api::{
     BackupPiece, BackupRequest, BypassInfo, CheckTunnelRequest, CheckTunnelResponse,
@@ -43,15 +43,19 @@ impl Local {
 
     /// Those that this host's engine runs on networks of the cluster.
     fn containers(&self) -> Result<AttachedContainers, Status> {
-        let containers = self.cluster.look().attached_containers;
+        let containers = self.cluster.look().agent.and_then(|agent| agent.attached_containers);
         containers.ok_or_else(|| {
             Status::not_found("this node is not part of a cluster, and has none of its networks")
         })
     }
 
-    fn tasks(&self) -> Result<TaskAccess, Status> {
-        self.cluster.look().tasks.ok_or_else(no_agent)
+    fn agent(&self) -> Result<AgentHandle, Status> {
+        self.cluster.look().agent.ok_or_else(no_agent)
     }
+}
+
+fn not_in_cluster() -> Status {
+    Status::failed_precondition("this node is not part of a cluster")
 }
 
 fn no_agent() -> Status {
@@ -222,7 +226,7 @@ impl Service for Local {
         let network = (!client.is_empty()).then(|| client.parse()).transpose();
         let network = network
             .map_err(|_| Status::invalid_argument(format!("{client:?} is not a valid CIDR")))?;
-        let sampler = self.cluster.look().sampler.ok_or_else(no_agent)?;
+        let sampler = self.agent()?.sampler;
         let responses = sampler.flows(FlowFilter { services, client: network, failed });
         let responses = ReceiverStream::new(responses.map_err(Status::resource_exhausted)?);
         Ok(Response::new(Box::pin(responses.map(|it| it.map_err(Status::unavailable)))))
@@ -261,7 +265,7 @@ impl Service for Local {
         request: Request<ReadOwnLogsRequest>,
     ) -> Result<Response<Self::ReadOwnLogsStream>, Status> {
         let ReadOwnLogsRequest { task_id, options } = request.into_inner();
-        let pieces = self.tasks()?.logs(&task_id, &options.unwrap_or_default());
+        let pieces = self.agent()?.tasks.logs(&task_id, &options.unwrap_or_default());
         Ok(Response::new(Box::pin(pieces.map_err(|error| of_task(&error))?.map(Ok))))
     }
 
@@ -272,7 +276,7 @@ impl Service for Local {
         let StopOwnTaskRequest { task_id, signal, timeout_ns } = request.into_inner();
         let (signal, grace) =
             ((signal != 0).then_some(signal), timeout_ns.map(Duration::from_nanos));
-        let tasks = self.tasks()?;
+        let tasks = self.agent()?.tasks;
         // The task is killed after its grace period, also if the caller does not wait that long.
         let stopped = to_its_end(async move { Ok(tasks.stop(&task_id, signal, grace).await) });
         stopped.await?.map_err(|error| of_task(&error))?;
@@ -284,7 +288,7 @@ impl Service for Local {
         request: Request<SignalOwnTaskRequest>,
     ) -> Result<Response<SignalOwnTaskResponse>, Status> {
         let SignalOwnTaskRequest { task_id, signal } = request.into_inner();
-        self.tasks()?.signal(&task_id, signal).await.map_err(|error| of_task(&error))?;
+        self.agent()?.tasks.signal(&task_id, signal).await.map_err(|error| of_task(&error))?;
         Ok(Response::new(SignalOwnTaskResponse {}))
     }
 
@@ -310,9 +314,7 @@ impl Service for Local {
         &self,
         _: Request<CheckTunnelRequest>,
     ) -> Result<Response<CheckTunnelResponse>, Status> {
-        let paths = self.cluster.look().ways;
-        let paths = paths
-            .ok_or_else(|| Status::failed_precondition("this node is not part of a cluster"))?;
+        let paths = self.cluster.look().agent.ok_or_else(not_in_cluster)?.paths;
         Ok(Response::new(paths.check_tunnel().await))
     }
 
@@ -320,11 +322,9 @@ impl Service for Local {
         &self,
         _: Request<StartXdpRequest>,
     ) -> Result<Response<StartXdpResponse>, Status> {
-        let kernel = self.cluster.look().kernel;
-        let kernel = kernel
-            .ok_or_else(|| Status::failed_precondition("this node is not part of a cluster"))?;
-        kernel.start_xdp().await.map_err(|error| Status::internal(error.to_string()))?;
-        Ok(Response::new(StartXdpResponse { nics: kernel.nics() }))
+        let dataplane = self.cluster.look().agent.ok_or_else(not_in_cluster)?.dataplane;
+        dataplane.start_xdp().await.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(StartXdpResponse { nics: dataplane.nics() }))
     }
 
     async fn info(&self, _: Request<InfoRequest>) -> Result<Response<InfoResponse>, Status> {
@@ -335,17 +335,7 @@ impl Service for Local {
             runtime_reason: self.cluster.runtime_reason().to_owned(),
             ..InfoResponse::default()
         };
-        let MembershipView {
-            record,
-            kernel,
-            credentials,
-            locked,
-            trouble,
-            ways,
-            peers,
-            alone_since,
-            ..
-        } = self.cluster.look();
+        let MembershipView { record, agent, credentials, locked, trouble } = self.cluster.look();
         let Some(record) = record else { return Ok(Response::new(info)) };
         info.set_state(match record.phase {
             _ if locked => LocalState::Locked,
@@ -374,36 +364,35 @@ impl Service for Local {
         if let Some(credentials) = credentials {
             info.certificate_not_after_ns = credentials.certificate().not_after.nanos();
         }
-        if let Some(kernel) = kernel {
+        if let Some(AgentHandle { dataplane, peers, alone_since, paths, .. }) = agent {
             // Before the ways: whoever sees an index sees the nodes that it brought.
-            info.held_index = kernel.held_index();
-            info.wireguard = kernel.wireguard();
+            info.held_index = dataplane.held_index();
+            info.wireguard = dataplane.wireguard();
             let port = record.data_path_port.into();
-            info.bypass = kernel.bypass().await.map(|bypass| BypassInfo { port, ..bypass });
-            let health = kernel.health();
+            info.bypass = dataplane.bypass().await.map(|bypass| BypassInfo { port, ..bypass });
+            let health = dataplane.health();
             info.health_port = health.port.unwrap_or_default().into();
             info.unhealthy = health.unhealthy.map(|why| why.to_string()).unwrap_or_default();
-            match kernel.choices().await {
-                Ok(choices) => {
-                    let show = |(key, value)| format!("{key}={value}");
-                    info.dataplane = choices.into_iter().map(show).collect();
-                    info.nics = kernel.nics();
+            match dataplane.status().await {
+                Ok(status) => {
+                    info.dataplane = status.map(|status| status.pairs()).unwrap_or_default();
+                    info.nics = dataplane.nics();
                 }
                 Err(error) => warn!(%error, "cannot read the data plane's settings"),
             }
-            match kernel.counters().await {
+            match dataplane.counters().await {
                 Ok(counters) => {
                     let show = |(name, (packets, bytes))| Counter { name, packets, bytes };
                     info.counters = counters.into_iter().map(show).collect();
                 }
                 Err(error) => warn!(%error, "the data plane's counters cannot be read"),
             }
+            info.unreachable_nodes = peers.unreachable();
+            let since = alone_since.borrow().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+            info.no_manager_since_ns =
+                since.and_then(|it| it.as_nanos().try_into().ok()).unwrap_or(0);
+            info.ways = paths.in_doubt();
         }
-        info.unreachable_nodes = peers.map(|peers| peers.unreachable()).unwrap_or_default();
-        let since =
-            alone_since.and_then(|since| since.borrow().as_ref()?.duration_since(UNIX_EPOCH).ok());
-        info.no_manager_since_ns = since.and_then(|it| it.as_nanos().try_into().ok()).unwrap_or(0);
-        info.ways = ways.map(|ways| ways.in_doubt()).unwrap_or_default();
         Ok(Response::new(info))
     }
 }

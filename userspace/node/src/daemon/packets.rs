@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use ipnetwork::IpNetwork;
-use shoal_agent::{Directory, Kernel, TraceItem};
+use shoal_agent::{DataplaneClient, Directory, TraceItem};
 use shoal_api::{
     Candidate, Counter, ExplainRequest, ExplainResponse, PacketEnds, Protocol, ReasonCount,
     TaskPlace, TaskTraffic, TraceEvent, TraceRequest, TrafficResponse,
@@ -37,9 +37,9 @@ pub async fn trace(
     request: &TraceRequest,
 ) -> anyhow::Result<ReceiverStream<Result<TraceEvent, Status>>> {
     let filter = filter(request)?;
-    let (kernel, _) = cluster.dataplane()?;
-    let mut sightings = kernel.trace(filter).await?;
-    let mut names = Names::new(kernel).await?;
+    let (dataplane, _) = cluster.dataplane()?;
+    let mut sightings = dataplane.trace(filter).await?;
+    let mut names = Names::new(dataplane).await?;
     let (to, events) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
         loop {
@@ -62,24 +62,24 @@ pub async fn trace(
 
 /// Names that follow the assignments.
 struct Names {
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     directory: Directory,
     index: u64,
     read_at: Instant,
 }
 
 impl Names {
-    async fn new(kernel: Kernel) -> anyhow::Result<Self> {
-        let index = kernel.held_index();
-        let directory = kernel.directory().await?;
-        Ok(Self { kernel, directory, index, read_at: Instant::now() })
+    async fn new(dataplane: DataplaneClient) -> anyhow::Result<Self> {
+        let index = dataplane.held_index();
+        let directory = dataplane.directory().await?;
+        Ok(Self { dataplane, directory, index, read_at: Instant::now() })
     }
 
     async fn now(&mut self) -> &Directory {
-        let index = self.kernel.held_index();
+        let index = self.dataplane.held_index();
         if index != self.index
             && self.read_at.elapsed() >= NAMES_FOR
-            && let Ok(directory) = self.kernel.directory().await
+            && let Ok(directory) = self.dataplane.directory().await
         {
             (self.directory, self.index, self.read_at) = (directory, index, Instant::now());
         }
@@ -201,8 +201,8 @@ pub async fn explain(
         Protocol::Tcp => inspect::Protocol::Tcp,
         Protocol::Udp => inspect::Protocol::Udp,
     };
-    let (kernel, options) = cluster.dataplane()?;
-    let directory = kernel.directory().await?;
+    let (dataplane, options) = cluster.dataplane()?;
+    let directory = dataplane.directory().await?;
     let way = match MapReader::new(options).explain(client, to, protocol)? {
         Ok(way) => way,
         Err(refusal) => {
@@ -250,8 +250,8 @@ pub async fn explain(
 /// # Errors
 /// No data plane, or a counter that cannot be read.
 pub async fn traffic(cluster: &Cluster) -> anyhow::Result<TrafficResponse> {
-    let (kernel, options) = cluster.dataplane()?;
-    let (directory, counters) = (kernel.directory().await?, kernel.counters().await?);
+    let (dataplane, options) = cluster.dataplane()?;
+    let (directory, counters) = (dataplane.directory().await?, dataplane.counters().await?);
     let maps = MapReader::new(options);
     let (numbers, names): (Vec<u16>, Vec<&str>) = directory.services().unzip();
     let counted = maps.services(&numbers)?;

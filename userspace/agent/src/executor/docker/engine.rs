@@ -26,9 +26,9 @@ use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker as Clie
 use futures::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
 use shoal_images::Login;
+use shoal_loops::Backoff;
 use tokio::time::{Instant, sleep};
 
-use crate::backoff::Backoff;
 use crate::executor::{ExecutorError, Ran};
 
 /// Label with the cluster's id.

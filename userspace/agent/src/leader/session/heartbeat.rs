@@ -15,8 +15,8 @@ use tonic::transport::Channel;
 
 use super::call::{Ended, MISSED, answer, refused};
 use crate::data_path::Paths;
+use crate::dataplane::DataplaneClient;
 use crate::executor::host::Runtimes;
-use crate::kernel::Kernel;
 use crate::leader::reporter::Reporter;
 use crate::peers::Peers;
 
@@ -34,7 +34,7 @@ pub(crate) enum RestartNotice {
 
 /// What heartbeats tell of.
 pub(super) struct Heartbeat {
-    pub(super) kernel: Kernel,
+    pub(super) dataplane: DataplaneClient,
     pub(super) reporter: Reporter,
     pub(super) credentials: Credentials,
     pub(super) obstacles: watch::Receiver<Obstacle>,
@@ -54,7 +54,7 @@ impl Heartbeat {
         mut client: DispatcherClient<Channel>,
         start: SessionStart,
     ) -> Ended {
-        let (mut held, mut reports) = (self.kernel.held(), self.kernel.report());
+        let (mut held, mut reports) = (self.dataplane.held(), self.dataplane.report());
         // What this manager knows of the kernel.
         let mut told = None;
         let mut told_volumes = None;
@@ -87,7 +87,7 @@ impl Heartbeat {
             report.warnings.extend(self.engine_warning.borrow().map(str::to_owned));
             if let Some(encryption) = &mut report.encryption {
                 let (routes, paths) =
-                    (Arc::clone(&self.kernel.routes().borrow()), self.paths.borrow());
+                    (Arc::clone(&self.dataplane.routes().borrow()), self.paths.borrow());
                 let peer = |number: u32| routes.peers.get(&number.try_into().ok()?);
                 let is_reached = |number| peer(number).is_some_and(|it| paths.reaches(it.address));
                 encryption.unreached_in_clear.retain(|number| !is_reached(*number));

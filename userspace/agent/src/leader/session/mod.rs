@@ -19,7 +19,7 @@ use shoal_api::{
     Assignments, AssignmentsType, REMOVED_NODE, SessionMessage, SessionRequest, SessionStart,
     UpdateTaskStatusRequest,
 };
-use shoal_loops::End;
+use shoal_loops::{Backoff, End};
 use shoal_transport::Credentials;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -31,12 +31,11 @@ use self::call::{Ended, MISSED, answer, open, refused};
 use self::heartbeat::Heartbeat;
 pub(crate) use self::heartbeat::RestartNotice;
 pub use self::placeholder::hold_session;
-use crate::backoff::Backoff;
 use crate::data_path::DataPath;
+use crate::dataplane::DataplaneClient;
 use crate::executor::host::Runtimes;
 use crate::host::host_shutdown::HostShutdown;
 use crate::host::obstacle::Obstacles;
-use crate::kernel::Kernel;
 use crate::leader::dial::connect_any;
 use crate::leader::managers::Managers;
 use crate::leader::notifications::Notifications;
@@ -69,7 +68,7 @@ pub(crate) struct Session {
     pub(crate) worker: Worker,
     pub(crate) publisher: Publisher,
     pub(crate) reverse_tunnel: ReverseTunnel,
-    pub(crate) kernel: Kernel,
+    pub(crate) dataplane: DataplaneClient,
     pub(crate) reporter: Reporter,
     pub(crate) sampler: Sampler,
     pub(crate) obstacles: Arc<Obstacles>,
@@ -86,7 +85,7 @@ impl Session {
             signal: self.worker.shutdown.clone(),
             obstacles: Arc::clone(&self.obstacles),
             peers: self.peers.clone(),
-            kernel: self.kernel.clone(),
+            dataplane: self.dataplane.clone(),
             reporter: self.reporter.clone(),
         }
     }
@@ -192,7 +191,7 @@ impl Session {
         tracing::warn!("this node was removed from the cluster: its tasks stop");
         let r#type = AssignmentsType::Complete.into();
         let nothing = Arc::new(Assignments { r#type, ..Assignments::default() });
-        if let Err(gap) = self.kernel.assign(Arc::clone(&nothing)).await {
+        if let Err(gap) = self.dataplane.assign(Arc::clone(&nothing)).await {
             tracing::error!(%gap, "failed to clear the assignments");
         }
         self.worker.assign(&nothing);
@@ -209,7 +208,7 @@ impl Session {
         tracing::info!(%addr, session.id = %start.session_id, "session open");
 
         let heartbeat = Heartbeat {
-            kernel: self.kernel.clone(),
+            dataplane: self.dataplane.clone(),
             reporter: self.reporter.clone(),
             credentials: self.credentials.clone(),
             obstacles: self.obstacles.seen.clone(),
@@ -256,7 +255,7 @@ impl Session {
                     let Some(assignments) = pieces.add(piece) else { continue };
                     let assignments = Arc::new(assignments);
                     // Tables first: a task that is to stop has left the rings when it hears of it.
-                    if let Err(gap) = self.kernel.assign(Arc::clone(&assignments)).await {
+                    if let Err(gap) = self.dataplane.assign(Arc::clone(&assignments)).await {
                         return gap.into();
                     }
                     self.worker.assign(&assignments);

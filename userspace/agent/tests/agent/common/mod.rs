@@ -4,7 +4,7 @@
 //! in collections. Shims, namespaces and tasks are real.
 
 pub mod disk;
-pub mod lower;
+pub mod driver;
 pub mod manager;
 pub mod node;
 pub mod pki;

@@ -13,7 +13,7 @@ use shoal_api::{
 };
 use shoal_images::Images;
 
-use super::lower::Memory;
+use super::driver::Memory;
 use super::pki;
 
 /// Where the machine has its version 2 tree.
@@ -64,7 +64,7 @@ impl Node {
 
     /// Starts an agent, the first one or the next.
     pub fn agent(&self, managers: &[&str]) -> Agent {
-        Agent::start(self.config(managers), self.kernel.clone()).unwrap()
+        Agent::start(self.config(managers), Box::new(self.kernel.clone())).unwrap()
     }
 
     pub fn config(&self, managers: &[&str]) -> Config {

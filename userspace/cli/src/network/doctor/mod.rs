@@ -191,10 +191,11 @@ fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<V
     encryption::examine(nodes, &progress, now, &mut all);
     for (node, findings) in nodes.iter().zip(&mut all).filter(|(_, it)| it.is_empty()) {
         let kernel = progress.get(node.id.as_str()).and_then(|it| it.kernel.as_ref());
-        let of = |key| kernel.and_then(|kernel| kernel.setting(key));
+        let status = kernel.and_then(shoal_api::KernelReport::dataplane_status).unwrap_or_default();
+        let note = |label, text: String| (!text.is_empty()).then(|| format!("; {label} {text}"));
         let notes = [
-            of("uplink").map(|names| format!("; serves on {}", names.replace(',', ", "))),
-            of("not_served").map(|why| format!("; excluded interface {why}")),
+            note("serves on", status.uplinks.join(", ")),
+            note("excluded interface", status.not_served),
             kernel
                 .and_then(|it| crate::xdp::summary(&it.nics, it.xdp_percent))
                 .map(|it| format!("; {it}")),
@@ -411,7 +412,7 @@ fn usual_mtu(all: impl Iterator<Item = u32>) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use shoal_api::KernelReport;
+    use shoal_api::{DataplaneStatus, KernelReport, TcHook};
     use shoal_api::{ManagerStatus, NodeDescription, NodeStatus, TaskStatus};
 
     use super::*;
@@ -428,7 +429,7 @@ mod tests {
     }
 
     pub(super) fn progress(id: &str, mtu: u32) -> NodeProgress {
-        let dataplane = vec!["tc=tcx".to_owned(), format!("mtu={mtu}")];
+        let dataplane = Some(DataplaneStatus { tc: TcHook::Tcx.into(), mtu, ..<_>::default() });
         let kernel = KernelReport { dataplane, answers_probes: true, ..KernelReport::default() };
         let kernel = Some(kernel);
         NodeProgress {
@@ -470,8 +471,9 @@ mod tests {
     #[test]
     fn each_interface_is_named_as_served_or_not() {
         let edit = |_: &mut Node, it: &mut NodeProgress| {
-            let pairs = ["uplink=eth0,wg0", "not_served=ib0 (its link type is not supported)"];
-            it.kernel.as_mut().unwrap().dataplane.extend(pairs.map(str::to_owned));
+            let status = it.kernel.as_mut().unwrap().dataplane.as_mut().unwrap();
+            status.uplinks = vec!["eth0".into(), "wg0".into()];
+            status.not_served = "ib0 (its link type is not supported)".into();
         };
         check(edit, &[(State::Ok, "; serves on eth0, wg0; excluded interface ib0 (its link type")]);
     }
@@ -570,7 +572,7 @@ mod tests {
         check(
             |_, it| {
                 let kernel = it.kernel.as_mut().unwrap();
-                kernel.dataplane[0] = "tc=not attached yet".into();
+                kernel.dataplane.as_mut().unwrap().set_tc(TcHook::Detached);
                 kernel.troubles.push("it refuses its tables".into());
                 kernel.repairs = 3;
             },

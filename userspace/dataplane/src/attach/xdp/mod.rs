@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aya::programs::ProgramFd;
 use nix::net::if_::if_indextoname;
 use shoal_datapath::abi::NO_UPLINK;
-use shoal_routing::lower::{NicHook, NicReport};
+use shoal_routing::driver::{NicHook, NicReport};
 use tokio::sync::watch;
 use tracing::{info, warn};
 

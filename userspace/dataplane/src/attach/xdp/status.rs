@@ -1,6 +1,6 @@
 //! What users are told about a NIC: its hook, and the reason for it.
 
-use shoal_routing::lower::{NicHook, NicReport};
+use shoal_routing::driver::{NicHook, NicReport};
 
 use super::nic::Nic;
 use super::policy::Policy;

@@ -13,8 +13,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use shoal_dataplane::{Dataplane, Options, TcMode, XdpMode};
-use shoal_routing::lower::Filter;
-use shoal_routing::{Detachment, Lower, State, TaskLink, Teller};
+use shoal_routing::driver::Filter;
+use shoal_routing::{DataplaneDriver, Detachment, State, TaskLink, Teller};
 use shoal_tests::lab::netns::Netns;
 use shoal_tests::lab::switch::Switch;
 
@@ -75,7 +75,7 @@ impl Daemon {
                     dataplane.attach(link, netns.as_fd()).await.unwrap();
                 }
                 let mut state = State::default();
-                state.recall(&Lower::held(&dataplane).unwrap());
+                state.recall(&DataplaneDriver::held(&dataplane).unwrap());
                 let plan = next_plan(&mut state, own, nodes, &all);
                 dataplane.apply(&plan).await.unwrap();
                 ready.send(()).unwrap();

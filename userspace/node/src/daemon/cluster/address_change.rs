@@ -25,8 +25,7 @@ impl Cluster {
             tokio::time::sleep(POLL_INTERVAL).await;
             let Ok(_changing) = self.0.changing.try_lock() else { continue };
             let seen = self.look();
-            let record =
-                seen.record.filter(|it| it.phase == Phase::Active && seen.kernel.is_some());
+            let record = seen.record.filter(|it| it.phase == Phase::Active && seen.agent.is_some());
             let Some(record) = record else {
                 (candidate, interface) = (None, None);
                 continue;

@@ -49,8 +49,8 @@ impl Cluster {
     /// Starts the task, once the agent runs.
     pub(super) async fn keep(&self) {
         let mut running = self.0.running.lock().await;
-        let Some(agent) = &running.agent else { return };
-        let heard = Heard { standing: agent.standing(), refused: agent.refused() };
+        let Some(agent) = running.agent.as_ref().map(shoal_agent::Agent::handle) else { return };
+        let heard = Heard { standing: agent.standing.clone(), refused: agent.refused.clone() };
         let cluster = self.clone();
         let keeping = async move { cluster.keep_on(heard).await };
         running.watchers.push(tokio::spawn(supervise("certificates", keeping)));
@@ -173,7 +173,7 @@ impl Cluster {
         match self.manager().await {
             Some(manager) => !manager.is_clock_behind(),
             // A worker can tell only by whether the managers accept it.
-            None => self.look().alone_since.is_some_and(|since| since.borrow().is_some()),
+            None => self.look().agent.is_some_and(|agent| !agent.has_session()),
         }
     }
 

@@ -130,7 +130,7 @@ impl Cluster {
     async fn is_let_go(&self) -> bool {
         let told = {
             let running = self.0.running.lock().await;
-            running.agent.as_ref().and_then(|agent| agent.standing().borrow().clone())
+            running.agent.as_ref().and_then(|agent| agent.handle().standing.borrow().clone())
         };
         told.is_some_and(|standing| standing.role() == NodeRole::Worker)
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use shoal_agent::{Agent, Kernel};
+use shoal_agent::{Agent, DataplaneClient};
 use shoal_api::{JoinRequest, NodeSpec};
 use shoal_cli::config::{ImagePull, Replies, Xdp};
 use shoal_dataplane::{Dataplane, Options, ReplyMode, XdpMode};
@@ -75,9 +75,10 @@ impl Cluster {
     ///
     /// # Errors
     /// There is none: the node is in no cluster, or a manager that is locked.
-    pub fn dataplane(&self) -> anyhow::Result<(Kernel, Options)> {
-        let MembershipView { record, kernel, .. } = self.look();
-        let both = kernel.zip(record.map(|record| self.options(&record)));
+    pub fn dataplane(&self) -> anyhow::Result<(DataplaneClient, Options)> {
+        let MembershipView { record, agent, .. } = self.look();
+        let both =
+            agent.map(|agent| agent.dataplane).zip(record.map(|record| self.options(&record)));
         both.context(
             "this node has no data plane now: it is not part of a cluster, or waits for `shoal \
              unlock`",
@@ -246,17 +247,9 @@ impl Cluster {
         credentials: &Credentials,
     ) -> anyhow::Result<()> {
         let config = self.agent_config(record, credentials);
-        let agent = Agent::start(config, dataplane).context("failed to start the agent")?;
-        {
-            let mut seen = self.seen();
-            seen.kernel = Some(agent.kernel());
-            seen.attached_containers = agent.attached_containers();
-            seen.tasks = Some(agent.tasks());
-            seen.ways = Some(agent.ways());
-            seen.peers = Some(agent.peers());
-            seen.sampler = Some(agent.sampler());
-            seen.alone_since = Some(agent.alone_since());
-        }
+        let agent =
+            Agent::start(config, Box::new(dataplane)).context("failed to start the agent")?;
+        self.seen().agent = Some(agent.handle().clone());
         self.0.running.lock().await.agent = Some(agent);
         Ok(())
     }

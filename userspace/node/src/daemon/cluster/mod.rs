@@ -21,13 +21,10 @@ mod unlocking;
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::Context as _;
-use shoal_agent::{
-    Agent, AttachedContainers, Kernel, LookupError, PathStatus, Peers, Sampler, TaskAccess,
-    TunnelHandler,
-};
+use shoal_agent::{Agent, AgentHandle, LookupError, TunnelHandler};
 use shoal_api::{
     FindTaskResponse, ListOwnTasksRequest, ListOwnTasksResponse, NodeDescription, NodeRole, Task,
     VolumeReport,
@@ -86,22 +83,10 @@ struct Inner {
 pub struct MembershipView {
     /// `None` outside of any cluster.
     pub record: Option<Record>,
-    /// The data plane's figures.
-    pub kernel: Option<Kernel>,
+    /// `None` while no agent runs.
+    pub agent: Option<AgentHandle>,
     /// What this node shows to others.
     pub credentials: Option<Credentials>,
-    /// Gives networks to containers of users.
-    pub attached_containers: Option<AttachedContainers>,
-    /// Details, output and signals of this node's tasks.
-    pub tasks: Option<TaskAccess>,
-    /// How this node's packets get to the others.
-    pub ways: Option<PathStatus>,
-    /// What this node's probes find.
-    pub peers: Option<Peers>,
-    /// What its tasks do.
-    pub sampler: Option<Sampler>,
-    /// Since when the node has had no manager.
-    pub alone_since: Option<watch::Receiver<Option<SystemTime>>>,
     /// A manager that waits for its unlock key.
     pub locked: bool,
     /// Why a member cannot go on as it should.
@@ -206,7 +191,11 @@ impl Cluster {
     /// `host:port` of the managers that this node knows.
     pub async fn managers(&self) -> Vec<String> {
         let running = self.0.running.lock().await;
-        let mut known = running.agent.as_ref().map(Agent::managers).unwrap_or_default();
+        let mut known = running
+            .agent
+            .as_ref()
+            .map(|agent| agent.handle().managers.borrow().clone())
+            .unwrap_or_default();
         if known.is_empty() {
             known = self.seen().record.as_ref().map(Record::known).unwrap_or_default();
         }
@@ -249,7 +238,14 @@ impl Cluster {
 
     /// For a host that shuts down: moves traffic away, then stops the tasks.
     pub async fn stop_tasks(&self) {
-        let shutdown = self.0.running.lock().await.agent.as_ref().map(Agent::host_shutdown);
+        let shutdown = self
+            .0
+            .running
+            .lock()
+            .await
+            .agent
+            .as_ref()
+            .map(|agent| agent.handle().host_shutdown.clone());
         if let Some(shutdown) = shutdown {
             shutdown.run().await;
         }
@@ -271,11 +267,7 @@ impl Cluster {
         }
         let Running { manager, agent, fenced: _, watchers: _ } =
             std::mem::take(&mut *self.0.running.lock().await);
-        {
-            let mut seen = self.seen();
-            (seen.kernel, seen.attached_containers, seen.ways) = (None, None, None);
-            (seen.peers, seen.alone_since, seen.tasks, seen.sampler) = (None, None, None, None);
-        }
+        self.seen().agent = None;
         if let Some(agent) = agent {
             agent.shutdown().await;
         }
@@ -305,7 +297,8 @@ impl Cluster {
     /// The tasks of this node. Their details are known only while the agent runs.
     pub fn own_tasks(&self, request: ListOwnTasksRequest) -> ListOwnTasksResponse {
         let tasks = shoal_agent::own_tasks(self.0.state.path());
-        let Some(access) = self.look().tasks.filter(|_| request.details) else {
+        let Some(access) = self.look().agent.map(|agent| agent.tasks).filter(|_| request.details)
+        else {
             return ListOwnTasksResponse { tasks, ..ListOwnTasksResponse::default() };
         };
         let details = |task: &Task| (task.id.clone(), access.details(task, request.sizes));

@@ -23,7 +23,7 @@ impl Cluster {
         let mut control = ControlClient::new(manager.local_services());
         let settling = async {
             loop {
-                let has_session = self.look().alone_since.is_some_and(|it| it.borrow().is_none());
+                let has_session = self.look().agent.is_some_and(|agent| agent.has_session());
                 if has_session
                     && let Ok(listed) = control.list_nodes(ListRequest {}).await
                     && listed.get_ref().nodes.iter().any(|it| it.id == node_id && is_settled(it))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use shoal_agent::meter::{ConnectionEvent, HANDSHAKE_BOUNDS};
-use shoal_agent::{Figures, ServiceFigures, Total};
+use shoal_agent::{AgentHandle, Figures, ServiceFigures, Total};
 use shoal_api::bypass::Received;
 use shoal_api::control_client::ControlClient;
 use shoal_api::control_server::ControlServer;
@@ -48,8 +48,8 @@ impl Metrics {
         }
         let (mut scrape, view) = (Scrape::default(), self.cluster.look());
         add_node(&mut scrape, &view);
-        if let Some(sampler) = &view.sampler
-            && let Ok(figures) = sampler.figures().await
+        if let Some(agent) = &view.agent
+            && let Ok(figures) = agent.sampler.figures().await
         {
             add_figures(&mut scrape, &figures);
         }
@@ -79,21 +79,19 @@ impl Metrics {
 fn add_node(scrape: &mut Scrape, view: &MembershipView) {
     scrape.add(family::BUILD, &[env!("CARGO_PKG_VERSION")], true);
     scrape.add(family::LOCKED, &[], view.locked);
-    let is_connected = view.alone_since.as_ref().is_some_and(|since| since.borrow().is_none());
+    let is_connected = view.agent.as_ref().is_some_and(AgentHandle::has_session);
     scrape.add(family::CONNECTED, &[], is_connected);
-    if let Some(kernel) = &view.kernel {
-        scrape.add(family::HEALTHY, &[], kernel.health().unhealthy.is_none());
-        add_wireguard(scrape, &kernel.wireguard().unwrap_or_default());
-        add_bypass(scrape, &kernel.bypass_report().unwrap_or_default());
-        for nic in kernel.nics() {
+    if let Some(AgentHandle { dataplane, peers, .. }) = &view.agent {
+        scrape.add(family::HEALTHY, &[], dataplane.health().unhealthy.is_none());
+        add_wireguard(scrape, &dataplane.wireguard().unwrap_or_default());
+        add_bypass(scrape, &dataplane.bypass_report().unwrap_or_default());
+        for nic in dataplane.nics() {
             scrape.add(
                 family::NIC_HOOK,
                 &[&nic.name, &nic.driver, nic.hook().word(), &nic.reason],
                 true,
             );
         }
-    }
-    if let Some(peers) = &view.peers {
         scrape.add(family::SUSPECTED, &[], peers.unreachable().len() as u64);
     }
     if let Some(credentials) = &view.credentials {

@@ -95,7 +95,7 @@ impl Shared {
     ) -> Result<PrepareContainerRequest, PrepareError> {
         let network = request.network.clone().unwrap_or_default();
         let name = |word: &str| {
-            let names = self.kernel.names();
+            let names = self.dataplane.names();
             names.borrow().network(word).map_or_else(|| word.to_owned(), |it| it.name.clone())
         };
         let wanted = name(&network.target);
@@ -168,7 +168,7 @@ impl Shared {
     }
 
     fn vnis(&self, desired: &PrepareContainerRequest) -> BTreeSet<u32> {
-        let names = self.kernel.names();
+        let names = self.dataplane.names();
         let names = names.borrow();
         desired.networks.iter().filter_map(|it| Some(names.network(&it.target)?.vni)).collect()
     }

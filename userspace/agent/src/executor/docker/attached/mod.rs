@@ -34,8 +34,8 @@ use tokio::time::{Instant, interval, sleep, timeout};
 use super::engine::{EngineError, patiently};
 use super::starter::{self, Starter};
 use super::{Node, spec};
+use crate::dataplane::DataplaneClient;
 use crate::executor::{Controller, ExecutorError, Exit, MemoryFile, RunState};
-use crate::kernel::Kernel;
 use crate::leader::dial::connect;
 use crate::{network, resolver};
 
@@ -139,7 +139,7 @@ impl Drop for Serving {
 #[derive(Debug)]
 struct Shared {
     node: Arc<Node>,
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     credentials: Credentials,
     managers: watch::Receiver<Vec<String>>,
     /// Held while a container's desired networks are changed.
@@ -150,13 +150,13 @@ impl AttachedContainers {
     /// Answers those that were prepared before, and those to come.
     pub(crate) fn start(
         docker: &super::Docker,
-        kernel: Kernel,
+        dataplane: DataplaneClient,
         credentials: Credentials,
         managers: watch::Receiver<Vec<String>>,
     ) -> Self {
         let node = Arc::clone(&docker.node);
         let shared =
-            Arc::new(Shared { node, kernel, credentials, managers, connecting: ().into() });
+            Arc::new(Shared { node, dataplane, credentials, managers, connecting: ().into() });
         let (prepared, inbox) = mpsc::channel(1);
         let serving = supervise("attached-containers", Arc::clone(&shared).serve(inbox));
         let serving = Arc::new(Serving(tokio::spawn(serving)));
@@ -203,7 +203,7 @@ impl AttachedContainers {
         &self,
         mut request: PrepareContainerRequest,
     ) -> Result<PrepareContainerRequest, PrepareError> {
-        let names = self.shared.kernel.names();
+        let names = self.shared.dataplane.names();
         let name = request.networks.first().map(|it| it.target.clone()).unwrap_or_default();
         // Ports alone must not give egress to a container on internal networks.
         let is_isolated = request
@@ -220,7 +220,7 @@ impl AttachedContainers {
 
     /// What the managers would refuse is said before the container is made.
     fn check(&self, request: &PrepareContainerRequest) -> Result<(), PrepareError> {
-        let names = self.shared.kernel.names();
+        let names = self.shared.dataplane.names();
         let names = names.borrow();
         let found = |target: &String| names.network(target).ok_or_else(|| target.clone());
         let targets = || request.networks.iter().map(|network| &network.target);

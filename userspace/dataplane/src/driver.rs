@@ -1,26 +1,24 @@
-//! The upper half's calls: plans, tasks, counters.
+//! The agent's calls: plans, tasks, counters and the report.
 
 use std::collections::BTreeMap;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
+use async_trait::async_trait;
+use futures::TryFutureExt as _;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
-use shoal_routing::encryption::Wireguard;
-use shoal_routing::lower::{
-    BypassReader, Filter, FloatingReport, IpsecPeers, NicReport, ProbeResponses, Server, Watchdog,
-};
-use shoal_routing::meter::Meter;
-use shoal_routing::{Detachment, Lower, Plan, TaskLink, TaskPort, Teller};
+use shoal_routing::driver::{DataplaneHandles, DriverError, Filter, KernelReport, Pending, Server};
+use shoal_routing::{DataplaneDriver, Detachment, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
 use crate::attach::xdp_judge;
 use crate::bpf::traced::Loading;
 use crate::bpf::{kernel_release, sys};
-use crate::error::{Error, LoadError};
+use crate::error::{Error, LoadError, chain};
 use crate::load::Dataplane;
 use crate::options::ReplyMode;
 use crate::takeover::former_rings;
@@ -29,10 +27,15 @@ use crate::takeover::former_rings;
 /// milliseconds, and finds what somebody else has added there.
 pub const WHOLE_EVERY: u32 = 20;
 
-impl Lower for Dataplane {
-    type Error = Error;
+impl From<Error> for DriverError {
+    fn from(error: Error) -> Self {
+        Self(chain(&error))
+    }
+}
 
-    async fn apply(&mut self, plan: &Plan) -> Result<usize, Error> {
+#[async_trait]
+impl DataplaneDriver for Dataplane {
+    async fn apply(&mut self, plan: &Plan) -> Result<usize, DriverError> {
         let held = match self.held.take() {
             Some(held) => held,
             None => self.read()?,
@@ -67,8 +70,8 @@ impl Lower for Dataplane {
         Ok(steps.len())
     }
 
-    fn held(&self) -> Result<Plan, Error> {
-        self.read()
+    fn held(&self) -> Result<Plan, DriverError> {
+        Ok(self.read()?)
     }
 
     fn former_rings(&self, keys: &[u32]) -> BTreeMap<u32, Arc<Vec<Slot>>> {
@@ -81,7 +84,7 @@ impl Lower for Dataplane {
         })
     }
 
-    async fn resync(&mut self) -> Result<usize, Error> {
+    async fn resync(&mut self) -> Result<usize, DriverError> {
         self.endpoints.settled().await;
         let attached = self.refresh_interfaces().await.map_err(plain)?;
         if !self.changing_over {
@@ -118,87 +121,93 @@ impl Lower for Dataplane {
         &mut self,
         link: &TaskLink,
         netns: BorrowedFd<'_>,
-    ) -> impl Future<Output = Result<TaskPort, Error>> + Send + 'static {
-        self.attach_task(link, netns)
+    ) -> Pending<Result<TaskPort, DriverError>> {
+        Box::pin(self.attach_task(link, netns).err_into())
     }
 
-    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), Error> {
-        self.put_forwarder(link, server)
+    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), DriverError> {
+        Ok(self.put_forwarder(link, server)?)
     }
 
-    fn end_sessions(&mut self, task_id: &str) -> Result<(), Error> {
-        self.drop_sessions(task_id)
+    fn end_sessions(&mut self, task_id: &str) -> Result<(), DriverError> {
+        Ok(self.drop_sessions(task_id)?)
     }
 
     fn host_shuts_down(&mut self) {
         self.ports.shut_down(Instant::now());
     }
 
-    fn detach(
-        &mut self,
-        tasks: Vec<Detachment>,
-    ) -> impl Future<Output = Result<(), Error>> + Send + 'static {
-        self.detach_tasks(tasks)
+    fn detach(&mut self, tasks: Vec<Detachment>) -> Pending<Result<(), DriverError>> {
+        Box::pin(self.detach_tasks(tasks).err_into())
     }
 
-    fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Error> {
-        self.tables.counters()
+    fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, DriverError> {
+        Ok(self.tables.counters()?)
     }
 
-    fn prepare_trace(&mut self) -> impl Future<Output = ()> + Send + 'static {
+    fn prepare_trace(&mut self) -> Pending<()> {
         let is_needed = self.tracing.is_none() && !self.changing_over;
         let load = || Loading::start(self.pins.clone(), self.options.clone());
         let finished = is_needed.then(|| self.loading.get_or_insert_with(load).finished());
-        async {
+        Box::pin(async {
             if let Some(finished) = finished {
                 finished.await;
             }
-        }
+        })
     }
 
-    async fn trace(&mut self, filter: Option<Filter>, teller: &Teller) -> Result<(), Error> {
-        self.trace_with(filter, teller).await
+    async fn trace(&mut self, filter: Option<Filter>, teller: &Teller) -> Result<(), DriverError> {
+        Ok(self.trace_with(filter, teller).await?)
     }
 
-    fn probe_responses(&self) -> Option<ProbeResponses> {
-        Some(self.tables.probe_responses())
-    }
-
-    fn watchdog(&self) -> Option<Watchdog> {
-        let settings = self.tables.settings.clone();
-        Some(Arc::new(move |digest| {
+    fn handles(&self) -> DataplaneHandles {
+        let (settings, policies) = (self.tables.settings.clone(), Arc::clone(&self.uplinks.ipsec));
+        let watchdog = move |digest| {
             let now = u32::try_from(sys::uptime_ns() / 1_000_000_000).unwrap_or(u32::MAX);
             // The next comparison with the plan reports a map that cannot be written.
             let _ = settings.change(|it| (it.routes_digest, it.managed_at) = (digest, now));
-        }))
-    }
-
-    fn ipsec_peers(&self) -> Option<IpsecPeers> {
-        let policies = Arc::clone(&self.uplinks.ipsec);
-        Some(Arc::new(move |peer| policies.cover(peer)))
-    }
-
-    fn meter(&self) -> Option<Arc<dyn Meter>> {
-        Some(self.meter.clone())
-    }
-
-    fn wireguard(&self) -> Option<Arc<dyn Wireguard>> {
-        Some(self.wireguard.handle())
-    }
-
-    fn bypass(&self) -> Option<BypassReader> {
-        Some(self.bypass.reader())
+        };
+        DataplaneHandles {
+            probe_responses: Some(self.tables.probe_responses()),
+            watchdog: Some(Arc::new(watchdog)),
+            ipsec_peers: Some(Arc::new(move |peer| policies.cover(peer))),
+            meter: Some(self.meter.clone()),
+            wireguard: Some(self.wireguard.handle()),
+            bypass: Some(self.bypass.reader()),
+        }
     }
 
     fn wants_probe(&self) -> bool {
         self.options.replies == ReplyMode::Auto
     }
 
-    async fn probed(&mut self, carries_foreign: bool) -> Result<(), Error> {
-        self.uplinks.probed(&self.net, carries_foreign).await.map_err(plain)
+    async fn probed(&mut self, carries_foreign: bool) -> Result<(), DriverError> {
+        Ok(self.uplinks.probed(&self.net, carries_foreign).await.map_err(plain)?)
     }
 
-    fn troubles(&self) -> Vec<String> {
+    async fn start_xdp(&mut self) -> Result<(), DriverError> {
+        self.uplinks.with_xdp(|it| it.starts_now = true);
+        let followed = self.uplinks.follow(&self.net).await;
+        self.uplinks.with_xdp(|it| it.starts_now = false);
+        Ok(followed.map(drop).map_err(plain)?)
+    }
+
+    fn report(&self) -> KernelReport {
+        KernelReport {
+            dataplane: Some(self.status()),
+            troubles: self.troubles(),
+            warnings: self.warnings(),
+            floating: self.floating.reports(),
+            nics: self.uplinks.with_xdp(|it| it.reports()),
+            kernel_release: kernel_release::release(),
+            ..KernelReport::default()
+        }
+    }
+}
+
+impl Dataplane {
+    /// Returns the parts of the last plan that do not work on this host, one sentence each.
+    pub fn troubles(&self) -> Vec<String> {
         let packets = |reason| self.tables.packets(reason).unwrap_or_default();
         let refused = packets(Reason::TaskNoPort) + packets(Reason::ExternalNoPort);
         let shortage = self.shortage.lock().trouble(refused, Instant::now());
@@ -209,37 +218,13 @@ impl Lower for Dataplane {
         of_ports.chain(others.into_iter().flatten()).collect()
     }
 
-    fn warnings(&self) -> Vec<String> {
+    /// Returns the host's settings that cost speed or may cause trouble, one sentence each.
+    pub fn warnings(&self) -> Vec<String> {
         let guarded = self.tables.packets(Reason::IpsecCleartext).unwrap_or_default();
         let of_ipsec = self.uplinks.ipsec.warnings(guarded).into_iter();
         of_ipsec.chain(self.host_checks.warnings()).chain(self.meter.flow_sweep.warning()).collect()
     }
 
-    fn floating(&self) -> Vec<FloatingReport> {
-        self.floating.reports()
-    }
-
-    fn nics(&self) -> Vec<NicReport> {
-        self.uplinks.with_xdp(|it| it.reports())
-    }
-
-    async fn start_xdp(&mut self) -> Result<(), Error> {
-        self.uplinks.with_xdp(|it| it.starts_now = true);
-        let followed = self.uplinks.follow(&self.net).await;
-        self.uplinks.with_xdp(|it| it.starts_now = false);
-        followed.map(drop).map_err(plain)
-    }
-
-    fn kernel_release(&self) -> String {
-        kernel_release::release()
-    }
-
-    fn choices(&self) -> Vec<(String, String)> {
-        self.chosen()
-    }
-}
-
-impl Dataplane {
     /// Reads what the kernel really holds.
     ///
     /// # Errors

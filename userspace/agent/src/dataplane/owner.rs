@@ -1,24 +1,26 @@
-//! The loop that holds the lower half: it turns assignments and the node's own findings into plans,
-//! applies them, and serves the commands of [`Kernel`](super::Kernel).
+//! The loop that holds the driver: it turns assignments and the node's own findings into plans,
+//! applies them, and serves the commands of [`DataplaneClient`](super::DataplaneClient).
 
 use std::future::ready;
-use std::pin::Pin;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_api::xdp::Forwarded;
-use shoal_api::{BypassReport, EncryptionPhase, KernelReport, RouteNode};
-use shoal_loops::End;
-use shoal_routing::encryption::TaskPaths;
-use shoal_routing::{Lower, Names, State};
+use shoal_api::{BypassReport, DataplaneStatus, EncryptionPhase, RouteNode};
+use shoal_loops::{Backoff, End};
+use shoal_routing::{DataplaneDriver, LocalView, Pending, State};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
+use super::bypass;
+use super::command::{Command, DataplaneError, Nodes, Reply, RingOwners};
 use super::interfaces::Interfaces;
+use super::outputs::{Health, Outputs, publish};
 use super::routes::Routes;
 use super::saved::Saved;
-use super::{Answer, Command, Health, Nodes, RingOwners, Setup, bypass, lower_error};
-use crate::backoff::Backoff;
+use crate::host::layout::ROUTES;
+use crate::task_state::conditions::ByTask;
 use crate::traces::Traces;
 
 /// First delay before a failed plan is tried again.
@@ -29,34 +31,51 @@ const RETRY_MOST: Duration = Duration::from_secs(5);
 /// How long a new daemon needs to suspect a dead host.
 const FIRST_PROBES: Duration = Duration::from_millis(400);
 
-/// Between two looks at what changes without an event: the lower half's troubles, and the age of
+/// Between two looks at what changes without an event: the driver's troubles, and the age of
 /// former tasks' addresses.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Troubles that the managers are told of: the first ones say enough.
 const TROUBLES_MAX: usize = 10;
 
-/// What the owner publishes.
-#[derive(Default)]
-pub(super) struct Outputs {
-    pub(super) held: watch::Sender<u64>,
-    pub(super) names: watch::Sender<Names>,
-    pub(super) nodes: watch::Sender<Nodes>,
-    pub(super) report: watch::Sender<KernelReport>,
-    pub(super) routes: watch::Sender<Arc<Routes>>,
-    pub(super) health: watch::Sender<Health>,
-    pub(super) task_paths: watch::Sender<Option<TaskPaths>>,
+/// How often the kernel is compared with the plan: it takes some milliseconds, and what it mends is
+/// rare.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+
+/// What the owner starts with.
+pub(crate) struct Setup {
+    pub(crate) node_id: String,
+    /// Where the routes are saved.
+    pub(crate) file: PathBuf,
+    /// What is known of this node's own tasks.
+    pub(crate) conditions: watch::Receiver<ByTask>,
+    /// What is known of the other nodes.
+    pub(crate) local_view: watch::Receiver<LocalView>,
+    pub(crate) resync_every: Duration,
 }
 
-/// Traces that wait for the lower half to prepare them. Plans are applied meanwhile.
+impl Setup {
+    /// For a node that finds out nothing by itself.
+    pub(crate) fn new(node_id: &str, state_dir: &Path) -> Self {
+        Self {
+            node_id: node_id.to_owned(),
+            file: state_dir.join(ROUTES),
+            conditions: watch::channel(ByTask::new()).1,
+            local_view: watch::channel(LocalView::default()).1,
+            resync_every: RESYNC_INTERVAL,
+        }
+    }
+}
+
+/// Traces that wait for the driver to prepare them. Plans are applied meanwhile.
 struct StartingTraces {
-    prepared: Pin<Box<dyn Future<Output = ()> + Send>>,
-    waiting: Vec<Answer<()>>,
+    prepared: Pending<()>,
+    waiting: Vec<Reply<()>>,
 }
 
-/// Who holds the lower half.
-pub(super) struct Owner<L> {
-    lower: L,
+/// Who holds the driver.
+pub(super) struct Owner {
+    driver: Box<dyn DataplaneDriver>,
     setup: Setup,
     state: State,
     /// Those of `state`; `None` until it has any.
@@ -86,10 +105,10 @@ pub(super) struct Owner<L> {
     starting: Option<StartingTraces>,
 }
 
-impl<L: Lower> Owner<L> {
-    pub(super) fn new(lower: L, setup: Setup, outputs: Outputs) -> Self {
+impl Owner {
+    pub(super) fn new(driver: Box<dyn DataplaneDriver>, setup: Setup, outputs: Outputs) -> Self {
         Self {
-            lower,
+            driver,
             saved: Saved::at(setup.file.clone()),
             setup,
             state: State::default(),
@@ -112,7 +131,7 @@ impl<L: Lower> Owner<L> {
     }
 
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Command>) -> End {
-        self.tell();
+        self.publish_report();
         self.restore().await;
         let start = Instant::now();
         let mut look_at = start + CHECK_INTERVAL;
@@ -145,21 +164,21 @@ impl<L: Lower> Owner<L> {
                     if has_aged && self.retry_at.is_none() {
                         self.apply().await;
                     }
-                    self.bypass = bypass::report(&self.lower, &self.state, &self.setup.node_id);
-                    let counters = self.lower.counters().unwrap_or_default();
+                    self.bypass = bypass::report(&*self.driver, &self.state, &self.setup.node_id);
+                    let counters = self.driver.counters().unwrap_or_default();
                     let packets = counters.iter().map(|(name, (packets, _))| (&**name, *packets));
                     self.xdp_percent = Forwarded::of(packets).xdp_percent();
-                    self.tell();
+                    self.publish_report();
                     look_at = Instant::now() + CHECK_INTERVAL;
                 }
                 Some(()) = prepared(self.starting.as_mut()) => self.start_traces().await,
                 Some(()) = self.interfaces.ended() => {}
                 command = inbox.recv() => match command {
                     Some(Command::Stop(done)) => {
-                        self.interfaces.finish(&mut self.lower).await;
+                        self.interfaces.finish(&mut *self.driver).await;
                         self.stop_tracing().await;
                         self.saved.flush(&self.state).await;
-                        drop(self.lower);
+                        drop(self.driver);
                         // Nobody may be waiting any more.
                         let _ = done.send(Ok(()));
                         return End::Told;
@@ -167,7 +186,7 @@ impl<L: Lower> Owner<L> {
                     Some(command) => self.serve(command).await,
                     None => return End::Told,
                 },
-                () = ready(()), if can_start && may_change => self.interfaces.start(&mut self.lower),
+                () = ready(()), if can_start && may_change => self.interfaces.start(&mut *self.driver),
             }
         }
     }
@@ -194,13 +213,13 @@ impl<L: Lower> Owner<L> {
             }
             Command::Change(change, done) => self.interfaces.push(change, done),
             Command::EndSessions(task_id, done) => {
-                let _ = done.send(self.lower.end_sessions(&task_id).map_err(lower_error));
+                let _ = done.send(self.driver.end_sessions(&task_id).map_err(DataplaneError::from));
             }
-            Command::HostShutsDown => self.lower.host_shuts_down(),
+            Command::HostShutsDown => self.driver.host_shuts_down(),
             Command::Probed(carries_foreign, done) => {
-                let result = self.lower.probed(carries_foreign).await;
-                self.tell();
-                let _ = done.send(result.map_err(lower_error));
+                let result = self.driver.probed(carries_foreign).await;
+                self.publish_report();
+                let _ = done.send(result.map_err(DataplaneError::from));
             }
             Command::LocalBudgets(budgets) => {
                 let is_news = self.state.set_local_budgets(budgets);
@@ -209,18 +228,19 @@ impl<L: Lower> Owner<L> {
                 }
             }
             Command::Bypass(done) => {
-                let _ = done.send(Ok(bypass::info(&self.lower, &self.state, &self.setup.node_id)));
+                let _ =
+                    done.send(Ok(bypass::info(&*self.driver, &self.state, &self.setup.node_id)));
             }
             Command::Counters(done) => {
-                let _ = done.send(self.lower.counters().map_err(lower_error));
+                let _ = done.send(self.driver.counters().map_err(DataplaneError::from));
             }
-            Command::Choices(done) => {
-                let _ = done.send(Ok(self.lower.choices()));
+            Command::Status(done) => {
+                let _ = done.send(Ok(self.driver.report().dataplane));
             }
             Command::StartXdp(done) => {
-                let started = self.lower.start_xdp().await;
-                self.tell();
-                let _ = done.send(started.map_err(lower_error));
+                let started = self.driver.start_xdp().await;
+                self.publish_report();
+                let _ = done.send(started.map_err(DataplaneError::from));
             }
             Command::Directory(done) => {
                 let _ = done.send(Ok(self.state.directory()));
@@ -233,7 +253,7 @@ impl<L: Lower> Owner<L> {
             Command::Trace(filter, to, done) => {
                 self.traces.add(filter, to);
                 let starting = self.starting.get_or_insert_with(|| StartingTraces {
-                    prepared: Box::pin(self.lower.prepare_trace()),
+                    prepared: self.driver.prepare_trace(),
                     waiting: Vec::new(),
                 });
                 starting.waiting.push(done);
@@ -246,7 +266,7 @@ impl<L: Lower> Owner<L> {
                     None => self.stop_tracing().await,
                     filter => {
                         let teller = self.traces.teller();
-                        if let Err(error) = self.lower.trace(filter, &teller).await {
+                        if let Err(error) = self.driver.trace(filter, &teller).await {
                             tracing::warn!(%error, "failed to narrow the trace filter");
                         }
                     }
@@ -259,7 +279,7 @@ impl<L: Lower> Owner<L> {
     /// Goes on from the last daemon's routes, if the kernel still holds them.
     async fn restore(&mut self) {
         let Some(saved) = self.saved.read().await else { return };
-        let held = self.lower.held().ok();
+        let held = self.driver.held().ok();
         let state = held.and_then(|held| State::restore(&saved, &held, &self.setup.node_id));
         let Some(state) = state else {
             self.state.recall_addresses(&saved);
@@ -300,7 +320,7 @@ impl<L: Lower> Owner<L> {
         }
     }
 
-    fn tell_health(&self) {
+    fn publish_health(&self) {
         let health = Health {
             port: self.state.health_port(),
             unhealthy: self.state.unhealthy(),
@@ -317,8 +337,8 @@ impl<L: Lower> Owner<L> {
     /// Starts the traces that are still wanted.
     async fn start_traces(&mut self) {
         self.traces.sweep();
-        let result = self.lower.trace(self.traces.filter(), &self.traces.teller()).await;
-        let result = result.map_err(lower_error);
+        let result = self.driver.trace(self.traces.filter(), &self.traces.teller()).await;
+        let result = result.map_err(DataplaneError::from);
         if result.is_err() {
             self.traces.clear();
         }
@@ -328,20 +348,20 @@ impl<L: Lower> Owner<L> {
     }
 
     async fn stop_tracing(&mut self) {
-        if let Err(error) = self.lower.trace(None, &self.traces.teller()).await {
+        if let Err(error) = self.driver.trace(None, &self.traces.teller()).await {
             tracing::warn!(%error, "failed to unload the tracing programs; retrying at the next resync");
         }
     }
 
     async fn apply(&mut self) {
         if !self.recalled {
-            match self.lower.held() {
+            match self.driver.held() {
                 Ok(mut held) => {
-                    held.rings.append(&mut self.lower.former_rings(&self.state.ring_keys()));
+                    held.rings.append(&mut self.driver.former_rings(&self.state.ring_keys()));
                     self.state.recall(&held);
                 }
                 Err(error) => tracing::warn!(
-                    error = %lower_error(error),
+                    %error,
                     "cannot read the BPF maps: the hash rings are rebuilt without their previous \
                      backends"
                 ),
@@ -352,7 +372,7 @@ impl<L: Lower> Owner<L> {
         for problem in self.state.problems() {
             tracing::warn!(%problem, index = plan.index, "ignoring an invalid assignment");
         }
-        match self.lower.apply(&plan).await {
+        match self.driver.apply(&plan).await {
             Ok(steps) => {
                 tracing::debug!(index = plan.index, steps, "plan applied");
                 self.retry_at = None;
@@ -363,8 +383,8 @@ impl<L: Lower> Owner<L> {
                 publish(&self.outputs.task_paths, plan.encryption.task_paths());
                 self.refusal = None;
                 // Before the index: whoever hears of that hears of this.
-                self.tell();
-                self.tell_health();
+                self.publish_report();
+                self.publish_health();
                 self.outputs.routes.send_replace(self.routes.clone().unwrap_or_default());
                 if self.is_assigned {
                     self.outputs.held.send_replace(plan.index);
@@ -378,7 +398,7 @@ impl<L: Lower> Owner<L> {
                 );
                 self.retry_at = Some(Instant::now() + delay);
                 self.refusal = Some(format!("failed to update its BPF maps: {error}"));
-                self.tell();
+                self.publish_report();
             }
         }
     }
@@ -393,48 +413,34 @@ impl<L: Lower> Owner<L> {
         others.filter_map(by_address).collect()
     }
 
-    /// Says how the kernel is, where that is news.
-    fn tell(&self) {
+    /// Publishes the report for the managers, if it has changed.
+    fn publish_report(&self) {
         let problems = self.state.problems().iter().map(ToString::to_string);
-        let choices = self.lower.choices().into_iter();
-        let report = KernelReport {
-            dataplane: choices.map(|(key, value)| format!("{key}={value}")).collect(),
-            repairs: self.repairs,
-            troubles: self
-                .refusal
-                .iter()
-                .cloned()
-                .chain(self.lower.troubles())
-                .chain(problems)
-                .take(TROUBLES_MAX)
-                .collect(),
-            warnings: self.lower.warnings().into_iter().take(TROUBLES_MAX).collect(),
-            floating: self.lower.floating(),
-            bypass: self.bypass.clone(),
-            nics: self.lower.nics(),
-            xdp_percent: self.xdp_percent,
-            kernel_release: self.lower.kernel_release(),
-            ..KernelReport::default()
-        };
+        let mut report = self.driver.report();
+        let troubles = self.refusal.iter().cloned().chain(report.troubles).chain(problems);
+        report.troubles = troubles.take(TROUBLES_MAX).collect();
+        report.warnings.truncate(TROUBLES_MAX);
+        report.dataplane_pairs = report.dataplane.iter().flat_map(DataplaneStatus::pairs).collect();
+        (report.repairs, report.xdp_percent) = (self.repairs, self.xdp_percent);
+        report.bypass.clone_from(&self.bypass);
         publish(&self.outputs.report, report);
     }
 
     /// Repairs what differs from the plan that is held.
     async fn resync(&mut self) {
         self.refusal = None;
-        match self.lower.resync().await {
+        match self.driver.resync().await {
             Ok(0) => {}
             Ok(steps) => {
                 tracing::warn!(steps, "repaired drift in the data plane");
                 self.repairs += steps as u64;
             }
             Err(error) => {
-                let error = lower_error(error);
                 tracing::warn!(%error, "data plane resync failed");
                 self.refusal = Some(format!("its data plane resync failed: {error}"));
             }
         }
-        self.tell();
+        self.publish_report();
         self.resync_at = Some(Instant::now() + self.setup.resync_every);
     }
 }
@@ -443,11 +449,6 @@ impl<L: Lower> Owner<L> {
 async fn prepared(starting: Option<&mut StartingTraces>) -> Option<()> {
     starting?.prepared.as_mut().await;
     Some(())
-}
-
-/// Wakes the receivers only for news.
-fn publish<T: PartialEq>(output: &watch::Sender<T>, value: T) {
-    output.send_if_modified(|told| std::mem::replace(told, value) != *told);
 }
 
 fn ring_owners(state: &State) -> RingOwners {

@@ -5,8 +5,10 @@ use std::future::ready;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use parking_lot::Mutex;
-use shoal_routing::{Detachment, Lower, Plan, TaskLink, TaskPort};
+use shoal_api::{DataplaneStatus, KernelReport};
+use shoal_routing::{DataplaneDriver, Detachment, DriverError, Pending, Plan, TaskLink, TaskPort};
 
 /// What the kernel was asked, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,22 +30,21 @@ pub struct CurrentMaps {
     pub attach_failures: usize,
 }
 
-/// The lower half of one node; clones share what is held, as daemons share a kernel.
+/// The driver of one node; clones share what is held, as daemons share a kernel.
 #[derive(Clone, Debug, Default)]
 pub struct Memory(pub Arc<Mutex<CurrentMaps>>);
 
-#[derive(Debug, thiserror::Error)]
-#[error("the kernel said no")]
-pub struct No;
+fn refusal() -> DriverError {
+    DriverError("the kernel said no".into())
+}
 
-impl Lower for Memory {
-    type Error = No;
-
-    async fn apply(&mut self, plan: &Plan) -> Result<usize, No> {
+#[async_trait]
+impl DataplaneDriver for Memory {
+    async fn apply(&mut self, plan: &Plan) -> Result<usize, DriverError> {
         let mut held = self.0.lock();
         if held.failures > 0 {
             held.failures -= 1;
-            return Err(No);
+            return Err(refusal());
         }
         held.plan = Some(plan.clone());
         held.events.push(Event::Applied(plan.index));
@@ -54,35 +55,33 @@ impl Lower for Memory {
         &mut self,
         link: &TaskLink,
         netns: BorrowedFd<'_>,
-    ) -> impl Future<Output = Result<TaskPort, No>> + Send + 'static {
+    ) -> Pending<Result<TaskPort, DriverError>> {
         let mut held = self.0.lock();
         if held.attach_failures > 0 {
             held.attach_failures -= 1;
-            return ready(Err(No));
+            return Box::pin(ready(Err(refusal())));
         }
         let inode = nix::sys::stat::fstat(netns).expect("the namespace is open").st_ino;
         held.events.push(Event::Attached(link.task_id.clone()));
         held.links.insert(link.task_id.clone(), (link.clone(), inode));
-        ready(Ok(TaskPort { ifindex: 1, host_mac: [2, 0, 0, 0, 0, 1] }))
+        Box::pin(ready(Ok(TaskPort { ifindex: 1, host_mac: [2, 0, 0, 0, 0, 1] })))
     }
 
-    fn detach(
-        &mut self,
-        tasks: Vec<Detachment>,
-    ) -> impl Future<Output = Result<(), No>> + Send + 'static {
+    fn detach(&mut self, tasks: Vec<Detachment>) -> Pending<Result<(), DriverError>> {
         let mut held = self.0.lock();
         for Detachment { task_id, .. } in tasks {
             held.links.remove(&task_id);
             held.events.push(Event::Detached(task_id));
         }
-        ready(Ok(()))
+        Box::pin(ready(Ok(())))
     }
 
-    fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, No> {
+    fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, DriverError> {
         Ok(BTreeMap::from([("forwarded".to_owned(), (2, 128))]))
     }
 
-    fn choices(&self) -> Vec<(String, String)> {
-        vec![("kernel".to_owned(), "memory".to_owned())]
+    fn report(&self) -> KernelReport {
+        let status = DataplaneStatus { mtu: 1400, ..DataplaneStatus::default() };
+        KernelReport { dataplane: Some(status), ..KernelReport::default() }
     }
 }

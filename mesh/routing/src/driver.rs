@@ -5,10 +5,12 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::BorrowedFd;
+use std::pin::Pin;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 pub use shoal_api::external::Server;
-pub use shoal_api::{FloatingReport, NicHook, NicReport};
+pub use shoal_api::{DataplaneStatus, FloatingReport, KernelReport, NicHook, NicReport, TcHook};
 use shoal_datapath::abi::{Mac, Slot};
 pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT};
 pub use shoal_datapath::respond::{probe, staleness};
@@ -113,29 +115,50 @@ pub type IpsecPeers = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 /// Gives the current status of the tunnel bypass, from any thread.
 pub type BypassReader = Arc<dyn Fn() -> BypassStatus + Send + Sync>;
 
-/// One node's kernel.
-///
-/// All calls are idempotent. Errors name the map, interface or link that failed. The caller reports
-/// them and tries again with the next plan.
-///
-/// The futures of [`attach`](Self::attach) and [`detach`](Self::detach) borrow nothing, so that
-/// plans can be applied while they are pending. The caller must not let a `detach` overlap with
-/// another `detach`, an `attach` or a [`forward`](Self::forward), nor two links of one task or of
-/// one address with each other.
-pub trait Lower: Send + 'static {
-    /// Why the kernel could not be made equal to what was asked.
-    type Error: std::error::Error + Send + Sync + 'static;
+/// The parts of a data plane that other threads use. Each is `None` if the data plane lacks it.
+#[derive(Clone, Default)]
+pub struct DataplaneHandles {
+    /// Reads the responses to reachability probes.
+    pub probe_responses: Option<ProbeResponses>,
+    /// Keeps the kernel from treating its routes as stale.
+    pub watchdog: Option<Watchdog>,
+    /// Looks up the host's IPsec policies.
+    pub ipsec_peers: Option<IpsecPeers>,
+    /// Reads the traffic counters and the flow table.
+    pub meter: Option<Arc<dyn Meter>>,
+    /// Controls the WireGuard devices.
+    pub wireguard: Option<Arc<dyn Wireguard>>,
+    /// Reads the state of the tunnel bypass.
+    pub bypass: Option<BypassReader>,
+}
 
+/// Why a driver failed. The message names the map, interface or link, and all causes.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct DriverError(pub String);
+
+/// Work of a driver that does not borrow it, so that plans can be applied meanwhile.
+pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Programs one node's kernel.
+///
+/// All calls are idempotent. The caller reports errors and tries again with the next plan.
+///
+/// The caller must not let a [`detach`](Self::detach) overlap with another `detach`, an
+/// [`attach`](Self::attach) or a [`forward`](Self::forward), nor two links of one task or of one
+/// address with each other.
+#[async_trait]
+pub trait DataplaneDriver: Send + 'static {
     /// Makes the kernel equal to `plan`, in the order of [`diff`](crate::diff::diff), and starting
     /// from what the kernel really holds. Returns the number of writes.
-    fn apply(&mut self, plan: &Plan) -> impl Future<Output = Result<usize, Self::Error>> + Send;
+    async fn apply(&mut self, plan: &Plan) -> Result<usize, DriverError>;
 
     /// Returns what the kernel really holds, from this process or an earlier one. The first plan
     /// continues from there.
     ///
     /// # Errors
     /// A table could not be read.
-    fn held(&self) -> Result<Plan, Self::Error> {
+    fn held(&self) -> Result<Plan, DriverError> {
         Ok(Plan::default())
     }
 
@@ -148,8 +171,8 @@ pub trait Lower: Send + 'static {
     /// Compares the kernel's tables, and the host's interfaces and addresses, with the last plan,
     /// and repairs differences. Returns the number of writes. To be called about every half minute.
     /// It first waits for pending attachments and detachments.
-    fn resync(&mut self) -> impl Future<Output = Result<usize, Self::Error>> + Send {
-        async { Ok(0) }
+    async fn resync(&mut self) -> Result<usize, DriverError> {
+        Ok(0)
     }
 
     /// Creates one of a task's interfaces in `netns`: veth, address, route, neighbour entry of the
@@ -160,13 +183,13 @@ pub trait Lower: Send + 'static {
         &mut self,
         link: &TaskLink,
         netns: BorrowedFd<'_>,
-    ) -> impl Future<Output = Result<TaskPort, Self::Error>> + Send + 'static;
+    ) -> Pending<Result<TaskPort, DriverError>>;
 
     /// Gives a forwarder one of its networks: what is delivered to it goes to `server`.
     ///
     /// # Errors
     /// A table could not be written.
-    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), Self::Error> {
+    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), DriverError> {
         let _ = (link, server);
         Ok(())
     }
@@ -175,7 +198,7 @@ pub trait Lower: Send + 'static {
     ///
     /// # Errors
     /// The flow table cannot be read.
-    fn end_sessions(&mut self, task_id: &str) -> Result<(), Self::Error> {
+    fn end_sessions(&mut self, task_id: &str) -> Result<(), DriverError> {
         let _ = task_id;
         Ok(())
     }
@@ -185,46 +208,17 @@ pub trait Lower: Send + 'static {
 
     /// Removes the interfaces of tasks, even if their namespaces are gone, and forwarders. One call
     /// for many tasks costs less than one for each.
-    fn detach(
-        &mut self,
-        tasks: Vec<Detachment>,
-    ) -> impl Future<Output = Result<(), Self::Error>> + Send + 'static;
+    fn detach(&mut self, tasks: Vec<Detachment>) -> Pending<Result<(), DriverError>>;
 
     /// The data plane's counters by reason, as (packets, bytes).
     ///
     /// # Errors
     /// A counter could not be read.
-    fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, Self::Error>;
+    fn counters(&self) -> Result<BTreeMap<String, (u64, u64)>, DriverError>;
 
-    /// Reads what the kernel has stored of responses to reachability probes. `None` if it stores
-    /// none.
-    fn probe_responses(&self) -> Option<ProbeResponses> {
-        None
-    }
-
-    /// `None` if it cannot tell when it is stale.
-    fn watchdog(&self) -> Option<Watchdog> {
-        None
-    }
-
-    /// `None` if it does not watch the host's IPsec policies.
-    fn ipsec_peers(&self) -> Option<IpsecPeers> {
-        None
-    }
-
-    /// Reads what it counts. `None` if it counts nothing.
-    fn meter(&self) -> Option<Arc<dyn Meter>> {
-        None
-    }
-
-    /// Its WireGuard devices. `None` if it cannot have any.
-    fn wireguard(&self) -> Option<Arc<dyn Wireguard>> {
-        None
-    }
-
-    /// Reads the state of its tunnel bypass. `None` if it has none.
-    fn bypass(&self) -> Option<BypassReader> {
-        None
+    /// Returns the parts that other threads use.
+    fn handles(&self) -> DataplaneHandles {
+        DataplaneHandles::default()
     }
 
     /// Whether its replies depend on [`probed`](Self::probed).
@@ -234,64 +228,35 @@ pub trait Lower: Send + 'static {
 
     /// Says whether the network carries this node's packets that have another node's address as
     /// their source, as replies have that go straight to their clients.
-    fn probed(
-        &mut self,
-        carries_foreign: bool,
-    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+    async fn probed(&mut self, carries_foreign: bool) -> Result<(), DriverError> {
         let _ = carries_foreign;
-        async { Ok(()) }
-    }
-
-    /// Parts of the last plan that do not work on this host, one sentence each.
-    fn troubles(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// Settings of the host that cost speed or may cause trouble, one sentence each.
-    fn warnings(&self) -> Vec<String> {
-        Vec::new()
-    }
-
-    /// This node's part in announcing floating IPs.
-    fn floating(&self) -> Vec<FloatingReport> {
-        Vec::new()
+        Ok(())
     }
 
     /// The slow first step of a [`trace`](Self::trace). The caller can apply plans until the future
     /// is ready. The next call of `trace` uses the result and reports its errors or, without a
     /// filter, discards it.
-    fn prepare_trace(&mut self) -> impl Future<Output = ()> + Send + 'static {
-        async {}
+    fn prepare_trace(&mut self) -> Pending<()> {
+        Box::pin(async {})
     }
 
     /// Reports each packet that matches the filter. `None` ends tracing. Forwarding continues
     /// meanwhile. If the process crashes, the next one ends tracing.
     ///
     /// * `teller` - gets the events until tracing ends.
-    fn trace(
-        &mut self,
-        filter: Option<Filter>,
-        teller: &Teller,
-    ) -> impl Future<Output = Result<(), Self::Error>> + Send {
+    async fn trace(&mut self, filter: Option<Filter>, teller: &Teller) -> Result<(), DriverError> {
         let _ = (filter, teller);
-        async { Ok(()) }
-    }
-
-    /// The NICs of the main uplinks, each with its hook.
-    fn nics(&self) -> Vec<NicReport> {
-        Vec::new()
+        Ok(())
     }
 
     /// Attaches XDP to the NICs that would get it at the next boot. Their links go down meanwhile.
-    fn start_xdp(&mut self) -> impl Future<Output = Result<(), Self::Error>> + Send {
-        async { Ok(()) }
+    async fn start_xdp(&mut self) -> Result<(), DriverError> {
+        Ok(())
     }
 
-    /// The release of Linux, as `uname -r` prints it.
-    fn kernel_release(&self) -> String {
-        String::new()
+    /// Returns the driver's share of the node's report: its status, troubles and warnings, the
+    /// floating IPs, the NICs and the release of Linux.
+    fn report(&self) -> KernelReport {
+        KernelReport::default()
     }
-
-    /// Choices that were made when the programs were loaded: `xdp=native`, `tc=tcx`, …
-    fn choices(&self) -> Vec<(String, String)>;
 }

@@ -3,11 +3,15 @@
 use shoal_api::bypass::Received;
 use shoal_api::{BypassInfo, BypassPeer, BypassReport, BypassState, EncryptionPhase, RouteNode};
 use shoal_routing::bypass::{BypassMode, BypassStatus, PathState};
-use shoal_routing::{Lower, State};
+use shoal_routing::{DataplaneDriver, State};
 
 /// Every peer, for this host's users.
-pub(super) fn info(lower: &impl Lower, routes: &State, node_id: &str) -> Option<BypassInfo> {
-    let status = lower.bypass()?();
+pub(super) fn info(
+    driver: &dyn DataplaneDriver,
+    routes: &State,
+    node_id: &str,
+) -> Option<BypassInfo> {
+    let status = driver.handles().bypass?();
     let mode = match status.mode {
         BypassMode::On => "on",
         BypassMode::Off => "off",
@@ -24,9 +28,13 @@ pub(super) fn info(lower: &impl Lower, routes: &State, node_id: &str) -> Option<
 }
 
 /// The summary for the managers.
-pub(super) fn report(lower: &impl Lower, routes: &State, node_id: &str) -> Option<BypassReport> {
-    let status = lower.bypass()?();
-    let counters = lower.counters().unwrap_or_default();
+pub(super) fn report(
+    driver: &dyn DataplaneDriver,
+    routes: &State,
+    node_id: &str,
+) -> Option<BypassReport> {
+    let status = driver.handles().bypass?();
+    let counters = driver.counters().unwrap_or_default();
     let received = Received::of(counters.iter().map(|(name, (packets, _))| (&**name, *packets)));
     let peers = routes.nodes().filter(|node| node.node_id != node_id);
     let peers = peers.map(|node| (node.number, state_of(node, &status, routes.encryption_phase())));

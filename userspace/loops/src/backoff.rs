@@ -5,27 +5,28 @@ use std::time::Duration;
 
 /// A growing delay.
 #[derive(Debug)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     first: Duration,
-    most: Duration,
+    max: Duration,
     next: Duration,
 }
 
 impl Backoff {
-    /// Delays from `first` up to `most`.
-    pub(crate) fn new(first: Duration, most: Duration) -> Self {
-        Self { first, most, next: first }
+    /// Delays from `first` up to `max`.
+    #[must_use]
+    pub fn new(first: Duration, max: Duration) -> Self {
+        Self { first, max, next: first }
     }
 
     /// The next delay: between half of its step and all of it.
-    pub(crate) fn next_delay(&mut self) -> Duration {
+    pub fn next_delay(&mut self) -> Duration {
         let step = self.next;
-        self.next = (step * 2).min(self.most);
+        self.next = (step * 2).min(self.max);
         step.mul_f64(rand::random_range(0.5..=1.0))
     }
 
     /// Something worked: the next delay is the first again.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.next = self.first;
     }
 }
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_double_up_to_the_most_and_start_again() {
+    fn delays_double_up_to_the_maximum_and_start_again() {
         let ms = Duration::from_millis;
         let mut backoff = Backoff::new(ms(100), ms(2_000));
         for step in [100, 200, 400, 800, 1_600, 2_000, 2_000] {

@@ -5,15 +5,14 @@
 //! that the next task may get, and those that wait are merged.
 
 use std::collections::{HashSet, VecDeque};
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::AsFd as _;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use shoal_api::external::Server;
-use shoal_routing::lower::EGRESS_ADDRESS;
-use shoal_routing::{Detachment, Lower, TaskLink};
+use shoal_routing::driver::EGRESS_ADDRESS;
+use shoal_routing::{DataplaneDriver, Detachment, TaskLink};
 
-use super::{Answer, lower_error};
+use super::command::{Change, DataplaneError, Reply};
 
 /// Attachments that run at once. The kernel does much of their work under one lock, so more would
 /// only make other users of that lock wait.
@@ -21,18 +20,10 @@ pub(super) const ATTACHMENTS_MAX: usize = 4;
 /// Detachments that are merged into one. New tasks and repairs wait for it.
 pub(super) const MERGED_MAX: usize = 64;
 
-/// A change to a task's interfaces.
-#[derive(Debug)]
-pub(super) enum Change {
-    Attach(TaskLink, OwnedFd),
-    Forward(TaskLink, Server),
-    Detach(Detachment),
-}
-
 /// The changes that wait, and those that run.
 #[derive(Default)]
 pub(super) struct Interfaces {
-    waiting: VecDeque<(Change, Answer<()>)>,
+    waiting: VecDeque<(Change, Reply<()>)>,
     /// Each answers its askers, and returns its link if it is an attachment.
     running: FuturesUnordered<BoxFuture<'static, Option<TaskLink>>>,
     /// The links of the attachments among them.
@@ -40,7 +31,7 @@ pub(super) struct Interfaces {
 }
 
 impl Interfaces {
-    pub(super) fn push(&mut self, change: Change, done: Answer<()>) {
+    pub(super) fn push(&mut self, change: Change, done: Reply<()>) {
         self.waiting.push_back((change, done));
     }
 
@@ -64,7 +55,7 @@ impl Interfaces {
     }
 
     /// Starts the next change, if it [can start](Self::can_start).
-    pub(super) fn start(&mut self, lower: &mut impl Lower) {
+    pub(super) fn start(&mut self, driver: &mut dyn DataplaneDriver) {
         let Some((change, done)) = self.can_start().then(|| self.waiting.pop_front()).flatten()
         else {
             return;
@@ -73,21 +64,21 @@ impl Interfaces {
             // The task has ended, or the daemon stops.
             Change::Attach(..) if done.is_closed() => {}
             Change::Attach(link, netns) => {
-                let attached = lower.attach(&link, netns.as_fd());
+                let attached = driver.attach(&link, netns.as_fd());
                 self.attaching.push(link.clone());
                 self.running.push(Box::pin(async move {
-                    let _ = done.send(attached.await.map(drop).map_err(lower_error));
+                    let _ = done.send(attached.await.map(drop).map_err(DataplaneError::from));
                     Some(link)
                 }));
             }
             Change::Forward(link, server) => {
-                let _ = done.send(lower.forward(&link, server).map_err(lower_error));
+                let _ = done.send(driver.forward(&link, server).map_err(DataplaneError::from));
             }
             Change::Detach(first) => {
                 let (tasks, askers): (_, Vec<_>) = self.merge((first, done)).into_iter().unzip();
-                let detached = lower.detach(tasks);
+                let detached = driver.detach(tasks);
                 self.running.push(Box::pin(async move {
-                    let result = detached.await.map_err(lower_error);
+                    let result = detached.await.map_err(DataplaneError::from);
                     for done in askers {
                         let _ = done.send(result.clone());
                     }
@@ -105,10 +96,10 @@ impl Interfaces {
     }
 
     /// Does all that was asked for.
-    pub(super) async fn finish(&mut self, lower: &mut impl Lower) {
+    pub(super) async fn finish(&mut self, driver: &mut dyn DataplaneDriver) {
         loop {
             if self.can_start() {
-                self.start(lower);
+                self.start(driver);
             } else if self.ended().await.is_none() {
                 return;
             }
@@ -117,7 +108,7 @@ impl Interfaces {
 
     /// Adds the waiting detachments to `first`, except those that would overtake a link of their
     /// own task.
-    fn merge(&mut self, first: (Detachment, Answer<()>)) -> Vec<(Detachment, Answer<()>)> {
+    fn merge(&mut self, first: (Detachment, Reply<()>)) -> Vec<(Detachment, Reply<()>)> {
         let (mut merged, mut linked) = (vec![first], HashSet::new());
         for (change, done) in std::mem::take(&mut self.waiting) {
             match change {

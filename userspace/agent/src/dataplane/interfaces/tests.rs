@@ -1,26 +1,27 @@
-//! The order of changes, with a lower half whose changes end only when the test lets them.
+//! The order of changes, with a driver whose changes end only when the test lets them.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::net::Ipv4Addr;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use shoal_api::assignment_change::Item;
+use shoal_api::external::Server;
 use shoal_api::{AssignmentChange, Assignments, AssignmentsType, DenyList, deny_list};
-use shoal_routing::{Plan, TaskPort};
+use shoal_routing::{DriverError, Pending, Plan, TaskPort};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
 
 use super::*;
-use crate::kernel::{Counters, Kernel, KernelError, Setup};
+use crate::dataplane::{Counters, DataplaneClient, DataplaneError, Setup};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// What the lower half was asked.
+/// What the driver was asked.
 #[derive(Debug, Default)]
 struct Calls {
     /// Such as `attach 1` and `detach 1 2`.
@@ -44,18 +45,18 @@ impl Gated {
         Self { calls: watch::Sender::default(), gate: Arc::new(Semaphore::new(0)) }
     }
 
-    fn change<T>(
+    fn change<T: Send + 'static>(
         &self,
         call: String,
         result: T,
-    ) -> impl Future<Output = Result<T, Infallible>> + use<T> {
+    ) -> Pending<Result<T, DriverError>> {
         self.calls.send_modify(|calls| calls.started.push(call));
         let Self { calls, gate } = self.clone();
-        async move {
+        Box::pin(async move {
             gate.acquire().await.unwrap().forget();
             calls.send_modify(|calls| calls.ended += 1);
             Ok(result)
-        }
+        })
     }
 
     async fn until(&self, holds: impl Fn(&Calls) -> bool) {
@@ -64,10 +65,9 @@ impl Gated {
     }
 }
 
-impl Lower for Gated {
-    type Error = Infallible;
-
-    async fn apply(&mut self, plan: &Plan) -> Result<usize, Infallible> {
+#[async_trait]
+impl DataplaneDriver for Gated {
+    async fn apply(&mut self, plan: &Plan) -> Result<usize, DriverError> {
         if plan.denied != Plan::default().denied {
             self.calls.send_modify(|calls| {
                 calls.ended_before_ban.get_or_insert(calls.ended);
@@ -76,7 +76,7 @@ impl Lower for Gated {
         Ok(0)
     }
 
-    async fn resync(&mut self) -> Result<usize, Infallible> {
+    async fn resync(&mut self) -> Result<usize, DriverError> {
         self.calls.send_modify(|calls| calls.resyncs.push(calls.started.len() - calls.ended));
         Ok(0)
     }
@@ -85,29 +85,22 @@ impl Lower for Gated {
         &mut self,
         link: &TaskLink,
         _: BorrowedFd<'_>,
-    ) -> impl Future<Output = Result<TaskPort, Infallible>> + Send + 'static {
+    ) -> Pending<Result<TaskPort, DriverError>> {
         self.change(format!("attach {}", link.task_id), TaskPort { ifindex: 1, host_mac: [0; 6] })
     }
 
-    fn forward(&mut self, link: &TaskLink, _: Server) -> Result<(), Infallible> {
+    fn forward(&mut self, link: &TaskLink, _: Server) -> Result<(), DriverError> {
         self.calls.send_modify(|calls| calls.started.push(format!("forward {}", link.task_id)));
         Ok(())
     }
 
-    fn detach(
-        &mut self,
-        tasks: Vec<Detachment>,
-    ) -> impl Future<Output = Result<(), Infallible>> + Send + 'static {
+    fn detach(&mut self, tasks: Vec<Detachment>) -> Pending<Result<(), DriverError>> {
         let ids: Vec<_> = tasks.into_iter().map(|it| it.task_id).collect();
         self.change(format!("detach {}", ids.join(" ")), ())
     }
 
-    fn counters(&self) -> Result<Counters, Infallible> {
+    fn counters(&self) -> Result<Counters, DriverError> {
         Ok(Counters::new())
-    }
-
-    fn choices(&self) -> Vec<(String, String)> {
-        Vec::new()
     }
 }
 
@@ -144,7 +137,7 @@ fn detach(task: u16) -> Change {
 
 /// Asks for all changes at once. Returns the calls that ran together, round by round.
 fn rounds(changes: impl IntoIterator<Item = Change>) -> Vec<String> {
-    let (mut lower, mut interfaces) = (Gated::closed(), Interfaces::default());
+    let (mut driver, mut interfaces) = (Gated::closed(), Interfaces::default());
     let ask = |change| {
         let (done, answer) = oneshot::channel();
         interfaces.push(change, done);
@@ -154,10 +147,12 @@ fn rounds(changes: impl IntoIterator<Item = Change>) -> Vec<String> {
     let mut rounds = Vec::new();
     while interfaces.can_start() {
         while interfaces.can_start() {
-            interfaces.start(&mut lower);
+            interfaces.start(&mut driver);
         }
-        lower.calls.send_modify(|calls| rounds.push(std::mem::take(&mut calls.started).join(", ")));
-        lower.gate.add_permits(interfaces.running.len());
+        driver
+            .calls
+            .send_modify(|calls| rounds.push(std::mem::take(&mut calls.started).join(", ")));
+        driver.gate.add_permits(interfaces.running.len());
         while interfaces.ended().now_or_never().unwrap().is_some() {}
     }
     assert!(answers.into_iter().all(|mut answer| answer.try_recv() == Ok(Ok(()))));
@@ -176,25 +171,26 @@ async fn a_ban_waits_for_none_of_a_thousand_queued_tasks() {
     let network = deny_list::network("203.0.113.7").unwrap();
     let ban = Item::DenyList(DenyList::of(deny_list::shard(network), &[network].into()));
     for are_starting in [true, false] {
-        let (lower, dir) = (Gated::closed(), tempfile::tempdir().unwrap());
-        let kernel = Kernel::start(lower.clone(), Setup::new("n1", dir.path()));
+        let (driver, dir) = (Gated::closed(), tempfile::tempdir().unwrap());
+        let dataplane =
+            DataplaneClient::start(Box::new(driver.clone()), Setup::new("n1", dir.path()));
         let change = async |task| match are_starting {
-            true => kernel.attach(link(task), netns()).await,
-            false => kernel.detach(task.to_string(), Vec::new()).await,
+            true => dataplane.attach(link(task), netns()).await,
+            false => dataplane.detach(task.to_string(), Vec::new()).await,
         };
         // Without its budget, one poll puts every change in line before the ban.
         let changes = (0..1_000).map(change).collect::<FuturesUnordered<_>>().collect::<Vec<_>>();
         let mut changes = Box::pin(tokio::task::unconstrained(changes));
         assert!((&mut changes).now_or_never().is_none());
         let banned = async {
-            lower.until(|calls| !calls.started.is_empty()).await;
-            kernel.assign(complete([ban.clone()])).await.unwrap();
-            lower.gate.add_permits(1_000);
+            driver.until(|calls| !calls.started.is_empty()).await;
+            dataplane.assign(complete([ban.clone()])).await.unwrap();
+            driver.gate.add_permits(1_000);
         };
         let (results, ()) = timeout(DEADLINE, async { tokio::join!(changes, banned) })
             .await
             .expect("the ban does not wait for a task");
-        assert_eq!(lower.calls.borrow().ended_before_ban, Some(0));
+        assert_eq!(driver.calls.borrow().ended_before_ban, Some(0));
         assert_eq!(results, vec![Ok(()); 1_000]);
     }
 }
@@ -232,41 +228,42 @@ fn detachments_run_alone_and_merged_but_never_before_an_attachment_of_their_task
 
 #[tokio::test]
 async fn a_resync_takes_its_turn_between_changes_while_more_are_queued() {
-    let (lower, dir) = (Gated::closed(), tempfile::tempdir().unwrap());
+    let (driver, dir) = (Gated::closed(), tempfile::tempdir().unwrap());
     let setup = Setup { resync_every: Duration::from_millis(5), ..Setup::new("n1", dir.path()) };
-    let kernel = Kernel::start(lower.clone(), setup);
-    kernel.assign(complete([])).await.unwrap();
-    let mut attached = Box::pin(try_join_all((0..20).map(|it| kernel.attach(link(it), netns()))));
-    let is_full = lower.until(|calls| calls.started.len() == ATTACHMENTS_MAX);
+    let dataplane = DataplaneClient::start(Box::new(driver.clone()), setup);
+    dataplane.assign(complete([])).await.unwrap();
+    let mut attached =
+        Box::pin(try_join_all((0..20).map(|it| dataplane.attach(link(it), netns()))));
+    let is_full = driver.until(|calls| calls.started.len() == ATTACHMENTS_MAX);
     tokio::select! {
         _ = &mut attached => panic!("the gate is closed"),
         () = is_full => {}
     }
-    let before = lower.calls.borrow().resyncs.len();
+    let before = driver.calls.borrow().resyncs.len();
     // Several intervals, so that one is due.
     timeout(Duration::from_millis(50), &mut attached).await.unwrap_err();
-    lower.gate.add_permits(ATTACHMENTS_MAX);
-    lower.until(|calls| calls.resyncs.len() > before).await;
-    assert!(lower.calls.borrow().resyncs.iter().all(|running| *running == 0));
+    driver.gate.add_permits(ATTACHMENTS_MAX);
+    driver.until(|calls| calls.resyncs.len() > before).await;
+    assert!(driver.calls.borrow().resyncs.iter().all(|running| *running == 0));
 }
 
 #[tokio::test]
 async fn a_stop_waits_for_all_changes_but_the_attachments_that_were_given_up() {
-    let (lower, dir) = (Gated::closed(), tempfile::tempdir().unwrap());
-    let kernel = Kernel::start(lower.clone(), Setup::new("n1", dir.path()));
-    let mut attached = Box::pin(kernel.attach(link(1), netns()));
+    let (driver, dir) = (Gated::closed(), tempfile::tempdir().unwrap());
+    let dataplane = DataplaneClient::start(Box::new(driver.clone()), Setup::new("n1", dir.path()));
+    let mut attached = Box::pin(dataplane.attach(link(1), netns()));
     assert!((&mut attached).now_or_never().is_none());
-    assert!(kernel.detach("1".into(), Vec::new()).now_or_never().is_none());
-    assert!(kernel.attach(link(2), netns()).now_or_never().is_none());
-    let mut stopped = Box::pin(kernel.stop());
+    assert!(dataplane.detach("1".into(), Vec::new()).now_or_never().is_none());
+    assert!(dataplane.attach(link(2), netns()).now_or_never().is_none());
+    let mut stopped = Box::pin(dataplane.stop());
     assert!((&mut stopped).now_or_never().is_none());
     for started in 1..=2 {
-        lower.until(|calls| calls.started.len() == started).await;
+        driver.until(|calls| calls.started.len() == started).await;
         assert!((&mut stopped).now_or_never().is_none());
-        lower.gate.add_permits(1);
+        driver.gate.add_permits(1);
     }
     timeout(DEADLINE, stopped).await.unwrap();
-    assert_eq!(lower.calls.borrow().started, ["attach 1", "detach 1"]);
+    assert_eq!(driver.calls.borrow().started, ["attach 1", "detach 1"]);
     assert_eq!(attached.await, Ok(()));
-    assert_eq!(kernel.detach("2".into(), Vec::new()).await, Err(KernelError::Stopped));
+    assert_eq!(dataplane.detach("2".into(), Vec::new()).await, Err(DataplaneError::Stopped));
 }
