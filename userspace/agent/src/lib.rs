@@ -60,6 +60,7 @@ use crate::executor::native::{self, Native};
 use crate::host::eviction::DiskMonitor;
 pub use crate::host::host_dns::resolvers;
 pub use crate::host::host_shutdown::HostShutdown;
+use crate::host::host_shutdown::ShutdownSignal;
 use crate::host::layout::{LEDGER, MANAGERS, STARTING, TASKS};
 use crate::host::obstacle::Obstacles;
 use crate::leader::managers::Managers;
@@ -76,12 +77,14 @@ pub use crate::peers::Peers;
 use crate::peers::Wiring;
 #[cfg(feature = "fuzzing")]
 pub use crate::resolver::fuzzing;
-use crate::task::Sinks;
+use crate::task::TaskContext;
 use crate::task_state::conditions::Conditions;
 use crate::task_state::disk::TaskFiles;
 pub use crate::task_state::lookup::{LookupError, RunningTask, own_tasks, running_task};
 use crate::task_state::observations::Observations;
+use crate::task_state::secrets::Secrets;
 pub use crate::task_state::task_access::{AccessError, TaskAccess};
+use crate::task_state::volumes::Volumes;
 pub use crate::traces::TraceItem;
 pub use crate::usage::{Figures, FlowFilter, Sampler, ServiceFigures, Total, Totals};
 use crate::usage::{MeasuredTasks, sweep_flows};
@@ -245,7 +248,6 @@ impl Agent {
         let (reporter, observations) = (Reporter::default(), Observations::default());
         let (ledger, name) = (config.state_dir.join(LEDGER), &config.description.hostname);
         let sampler = Sampler::new(measured.clone(), dataplane.clone(), ledger, name);
-        let sinks = Sinks { files, reporter: reporter.clone(), conditions, observations, measured };
         let publisher = Publisher {
             executor: Arc::clone(&executor),
             node_id: config.node_id.clone(),
@@ -264,26 +266,32 @@ impl Agent {
             node: node.clone(),
             executor: Arc::clone(&executor),
             dataplane: dataplane.clone(),
-            observations: sinks.observations.clone(),
+            observations: observations.clone(),
         };
-        let eviction = DiskMonitor::watch(config.state_dir.clone());
         let runtimes =
             Runtimes::open(&config.state_dir, config.runtime, config.docker_socket.clone(), None);
         let engine = (config.runtime == Runtime::Docker).then_some(config.docker_socket);
         let obstacles = Arc::new(Obstacles::watch(config.state_dir.clone(), engine));
         let cgroup = config.cgroup_root.map(|root| root.join(native::SHIMS));
         let options = name_server::Options { program: config.shim_exe, cgroup };
-        let dns = NameServer::start(options, tasks.clone(), dataplane.names());
-        let mut worker = Worker::new(
+        let mut worker = Worker::new(TaskContext {
+            secrets: Secrets::new(node.clone()),
             node,
             executor,
-            dataplane.clone(),
-            dns,
-            sinks,
-            (eviction, runtimes.clone()),
-            obstacles.clone(),
-        );
-        worker.peers = Some(peers.clone());
+            runtimes: runtimes.clone(),
+            dataplane: dataplane.clone(),
+            name_server: NameServer::start(options, tasks.clone(), dataplane.names()),
+            peers: Some(peers.clone()),
+            files,
+            reporter: reporter.clone(),
+            conditions,
+            observations,
+            measured,
+            volumes: Volumes::default(),
+            eviction: DiskMonitor::watch(config.state_dir.clone()),
+            obstacles: Arc::clone(&obstacles),
+            shutdown: ShutdownSignal::default(),
+        });
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, dataplane.clone(), peers.receiver(), ipsec);
         let paths = data_path.ways(&dataplane, config.data_path_port);

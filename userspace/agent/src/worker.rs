@@ -2,100 +2,46 @@
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt as _;
 use shoal_api::assignment_change::Item;
-use shoal_api::template::{self, NodeFacts, TemplateError};
 use shoal_api::{Assignments, AssignmentsType, Task, TaskState, TaskStatus};
-use shoal_loops::Backoff;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::dataplane::DataplaneClient;
-use crate::executor::host::Runtimes;
-use crate::executor::{Executor, KILL_TIMEOUT, api_socket};
-use crate::host::eviction::DiskMonitor;
-use crate::host::host_shutdown::ShutdownSignal;
-use crate::host::obstacle::Obstacles;
-use crate::name_server::NameServer;
-use crate::peers::Peers;
-use crate::task::{Sinks, TaskLoop};
+use crate::executor::KILL_TIMEOUT;
+use crate::task::{self, TaskContext};
 use crate::task_state::desired_state::{DesiredState, DesiredTask};
 use crate::task_state::disk::usable_id;
-use crate::task_state::secrets::Secrets;
-use crate::task_state::volumes::Volumes;
 use crate::traffic::Findings;
-
-/// First and longest delay before a task is taken over again whose loop has failed.
-const AGAIN: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// All tasks of the node. Dropping it ends their loops and leaves the tasks running.
 pub(crate) struct Worker {
-    /// For the tasks' placeholders.
-    node: NodeFacts,
-    executor: Arc<dyn Executor>,
-    dataplane: DataplaneClient,
-    name_server: NameServer,
-    sinks: Sinks,
-    eviction: Arc<DiskMonitor>,
-    obstacles: Arc<Obstacles>,
-    volumes: Volumes,
-    runtimes: Runtimes,
-    secrets: Secrets,
+    pub(crate) context: Arc<TaskContext>,
     desired: HashMap<String, watch::Sender<DesiredTask>>,
     loops: JoinSet<()>,
-    pub(crate) shutdown: ShutdownSignal,
-    /// Without them, no task is ejected.
-    pub(crate) peers: Option<Peers>,
 }
 
 impl Worker {
-    pub(crate) fn new(
-        node: NodeFacts,
-        executor: Arc<dyn Executor>,
-        dataplane: DataplaneClient,
-        name_server: NameServer,
-        sinks: Sinks,
-        (eviction, runtimes): (DiskMonitor, Runtimes),
-        obstacles: Arc<Obstacles>,
-    ) -> Self {
-        let (eviction, secrets) = (Arc::new(eviction), Secrets::new(node.clone()));
-        let (volumes, desired, loops) = (Volumes::default(), HashMap::new(), JoinSet::new());
-        Self {
-            node,
-            executor,
-            dataplane,
-            name_server,
-            sinks,
-            eviction,
-            obstacles,
-            volumes,
-            runtimes,
-            secrets,
-            desired,
-            loops,
-            shutdown: ShutdownSignal::default(),
-            peers: None,
-        }
+    pub(crate) fn new(context: TaskContext) -> Self {
+        Self { context: Arc::new(context), desired: HashMap::new(), loops: JoinSet::new() }
     }
 
     /// Takes over what an earlier daemon left.
     pub(crate) fn adopt(&mut self) -> io::Result<()> {
-        for (task, status) in self.sinks.files.load()? {
+        for (task, status) in self.context.files.load()? {
             tracing::info!(task.id = %task.id, state = status.state().word(), "task adopted");
             // What happened last may not have been heard.
             if status.state() >= TaskState::Accepted {
-                self.sinks.reporter.report(&task.id, status.clone());
+                self.context.reporter.report(&task.id, status.clone());
             }
             if matches!(status.state(), TaskState::Starting | TaskState::Running) {
-                self.sinks.reporter.set_in_doubt(&task.id, task.has_identity());
-                self.sinks.measured.expect(&task);
+                self.context.reporter.set_in_doubt(&task.id, task.has_identity());
+                self.context.measured.expect(&task);
                 // Other nodes may ask before the task's loop runs.
-                self.sinks.conditions.set(&task.id, Findings::recall(&status).condition());
+                self.context.conditions.set(&task.id, Findings::recall(&status).condition());
             }
             // An earlier release wrote down what this one does not.
             self.keep(&task);
@@ -108,7 +54,7 @@ impl Worker {
     pub(crate) fn assign(&mut self, assignments: &Assignments) {
         while self.loops.try_join_next().is_some() {}
         self.desired.retain(|_, desired| !desired.is_closed());
-        self.secrets.assign(assignments);
+        self.context.secrets.assign(assignments);
         let mut named = HashSet::new();
         for change in &assignments.changes {
             let Some(Item::Task(task)) = &change.item else { continue };
@@ -135,7 +81,7 @@ impl Worker {
     }
 
     async fn remove_within(&mut self, kill: Duration) {
-        let tasks = self.sinks.files.load().unwrap_or_default();
+        let tasks = self.context.files.load().unwrap_or_default();
         let grace =
             tasks.iter().filter_map(|(task, _)| Some(task.spec.as_ref()?.stop_grace_period()));
         let limit = grace.max().unwrap_or_default() + kill;
@@ -164,7 +110,7 @@ impl Worker {
             return;
         }
         // The managers move it when the node is down, or assign it again after the boot.
-        if self.shutdown.has_begun() {
+        if self.context.shutdown.has_begun() {
             return;
         }
         if !usable_id(&task.id) {
@@ -185,73 +131,15 @@ impl Worker {
 
     /// Writes the assignment down, so that a restarted daemon knows it without a manager.
     fn keep(&self, task: &Task) {
-        if let Err(error) = self.sinks.files.put_task(task) {
+        if let Err(error) = self.context.files.put_task(task) {
             tracing::warn!(task.id = %task.id, %error, "failed to save the task's state");
         }
     }
 
-    /// Fills in the placeholders: whoever runs the task sees none. What is on disk keeps them.
-    fn fill_in(&self, task: &mut Task) -> Result<(), TemplateError> {
-        let container = task.spec.as_mut().and_then(|spec| spec.container.take());
-        let Some(mut container) = container else { return Ok(()) };
-        let filled = template::expand(&mut container, task, &self.node);
-        container.api_read_only = api_socket::is_read_only(task, &container);
-        if let Some(spec) = &mut task.spec {
-            spec.container = Some(container);
-        }
-        filled
-    }
-
-    fn start(&mut self, mut task: Task, status: TaskStatus) {
-        let (desired, wanted) = watch::channel(DesiredTask::of(&task));
-        self.desired.insert(task.id.clone(), desired.clone());
-        let refusal = self.fill_in(&mut task).err();
-        let (executor, dataplane) = (Arc::clone(&self.executor), self.dataplane.clone());
-        let (sinks, secrets) = (self.sinks.clone(), self.secrets.clone());
-        let (eviction, obstacles) = (Arc::clone(&self.eviction), Arc::clone(&self.obstacles));
-        let (volumes, shutdown) = (self.volumes.clone(), self.shutdown.clone());
-        let (name_server, peers) = (self.name_server.clone(), self.peers.clone());
-        let runtimes = self.runtimes.clone();
-        let take_over = move |status: TaskStatus| TaskLoop {
-            task: task.clone(),
-            refusal: refusal.clone(),
-            had_ended: status.state().is_terminal(),
-            status,
-            desired: wanted.clone(),
-            executor: Arc::clone(&executor),
-            controller: executor.controller(&task),
-            dataplane: dataplane.clone(),
-            paths: dataplane.task_paths(),
-            name_server: name_server.clone(),
-            peers: peers.clone(),
-            registration: None,
-            sinks: sinks.clone(),
-            secrets: secrets.clone(),
-            eviction: Arc::clone(&eviction),
-            obstacles: Arc::clone(&obstacles),
-            volumes: volumes.clone(),
-            runtimes: runtimes.clone(),
-            volume_guard: None,
-            shutdown: shutdown.clone(),
-            set_desired: desired.clone(),
-        };
-        self.loops.spawn(attend(take_over, status));
-    }
-}
-
-/// Runs a task's loop to its end. One that panics costs neither the daemon nor another task
-/// anything: the task is taken over anew, as by a daemon that was restarted.
-async fn attend(take_over: impl Fn(TaskStatus) -> TaskLoop, mut status: TaskStatus) {
-    let mut backoff = Backoff::new(AGAIN.0, AGAIN.1);
-    loop {
-        let task_loop = take_over(status.clone());
-        let (id, files) = (task_loop.task.id.clone(), task_loop.sinks.files.clone());
-        if AssertUnwindSafe(task_loop.run()).catch_unwind().await.is_ok() {
-            return;
-        }
-        tracing::error!(task.id = %id, "a task's supervisor failed; restarting it");
-        sleep(backoff.next_delay()).await;
-        status = files.status(&id).unwrap_or(status);
+    fn start(&mut self, task: Task, status: TaskStatus) {
+        let desired = watch::channel(DesiredTask::of(&task));
+        self.desired.insert(task.id.clone(), desired.0.clone());
+        self.loops.spawn(task::supervise(Arc::clone(&self.context), task, status, desired));
     }
 }
 
@@ -262,12 +150,18 @@ mod tests {
 
     use async_trait::async_trait;
     use shoal_api::LogOptions;
+    use tokio::time::sleep;
 
     use super::*;
-    use crate::dataplane::Setup;
     use crate::dataplane::tests::Recorder;
-    use crate::executor::{Controller, ExecutorError, Exit, Logs, MemoryFile, RunState};
+    use crate::dataplane::{DataplaneClient, Setup};
+    use crate::executor::host::Runtimes;
+    use crate::executor::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState};
+    use crate::host::eviction::DiskMonitor;
+    use crate::host::obstacle::Obstacles;
+    use crate::name_server::NameServer;
     use crate::task_state::disk::TaskFiles;
+    use crate::task_state::secrets::Secrets;
 
     /// Its tasks run and cannot be killed.
     #[derive(Clone, Default)]
@@ -318,16 +212,25 @@ mod tests {
     }
 
     fn worker(dir: &std::path::Path, executor: Undying) -> Worker {
-        let files = TaskFiles::open(dir.to_owned()).unwrap();
-        let (reporter, conditions, observations, measured) = Default::default();
-        let sinks = Sinks { files, reporter, conditions, observations, measured };
         let dataplane = DataplaneClient::start(Box::new(Recorder::default()), Setup::new("n", dir));
-        let eviction = DiskMonitor::watch(dir.to_owned());
-        let obstacles = Arc::new(Obstacles::watch(dir.to_owned(), None));
-        let names = NameServer::start(<_>::default(), dir.to_owned(), dataplane.names());
-        let node = NodeFacts::default();
-        let disk = (eviction, Runtimes::open(dir, <_>::default(), <_>::default(), None));
-        Worker::new(node, Arc::new(executor), dataplane, names, sinks, disk, obstacles)
+        Worker::new(TaskContext {
+            node: <_>::default(),
+            executor: Arc::new(executor),
+            runtimes: Runtimes::open(dir, <_>::default(), <_>::default(), None),
+            name_server: NameServer::start(<_>::default(), dir.to_owned(), dataplane.names()),
+            dataplane,
+            peers: None,
+            files: TaskFiles::open(dir.to_owned()).unwrap(),
+            reporter: <_>::default(),
+            conditions: <_>::default(),
+            observations: <_>::default(),
+            measured: <_>::default(),
+            secrets: Secrets::new(<_>::default()),
+            volumes: <_>::default(),
+            eviction: DiskMonitor::watch(dir.to_owned()),
+            obstacles: Arc::new(Obstacles::watch(dir.to_owned(), None)),
+            shutdown: <_>::default(),
+        })
     }
 
     #[tokio::test]
@@ -337,7 +240,7 @@ mod tests {
         let mut worker = worker(dir.path(), Undying { faults: Arc::clone(&faults) });
         worker.put(&Task { id: "t".into(), ..Task::default() });
         let runs = async {
-            let files = worker.sinks.files.clone();
+            let files = worker.context.files.clone();
             while files.status("t").unwrap().state() != TaskState::Running {
                 sleep(Duration::from_millis(20)).await;
             }

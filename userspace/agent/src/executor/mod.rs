@@ -1,7 +1,7 @@
 //! A way to run tasks, and one task's handle.
 //!
 //! The shape is `SwarmKit`'s (agent/exec/controller.go): a task is prepared, started, waited for,
-//! shut down or terminated, and removed. The task's loop in `task/mod.rs` decides when;
+//! shut down or terminated, and removed. The task's loop in the agent decides when;
 //! a [`Controller`] does it and remembers nothing that a restarted daemon could not find again.
 
 pub mod api_socket;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use shoal_api::TaskStatus;
 use tokio::time::{Instant, sleep};
 
-use super::TaskLoop;
+use super::context::TaskLoop;
+use super::waiting::Stopped;
 use crate::executor::host::Runtimes;
 use crate::task_state::desired_state::DesiredState;
 
@@ -26,13 +26,13 @@ pub(super) enum Before {
 }
 
 impl TaskLoop {
-    /// Waits until the task may go on. Returns `false` if it is told to stop first.
-    pub(super) async fn await_copies(&mut self, step: Before) -> bool {
+    /// Waits until the task may go on. A check is never cancelled, since it may write a stamp.
+    pub(super) async fn await_copies(&mut self, step: Before) -> Result<(), Stopped> {
         let (mut changes, began) = (Runtimes::changes(), Instant::now());
         loop {
             let desired = self.desired.borrow_and_update().clone();
             if desired.state >= DesiredState::Stop {
-                return false;
+                return Err(Stopped);
             }
             changes.mark_unchanged();
             self.task.expected_copies = desired.expected_copies;
@@ -54,16 +54,16 @@ impl TaskLoop {
             self.report_wait(String::new());
             if step == Before::Preparing {
                 // The copy decides which runtime runs the task.
-                self.controller = self.executor.controller(&self.task);
+                self.controller = self.context.executor.controller(&self.task);
             }
         }
-        true
+        Ok(())
     }
 
     async fn check_copies(&mut self, step: Before) -> Result<(), String> {
         for expected in &self.task.expected_copies {
             let checked =
-                self.runtimes.check_copy(&self.task, expected, step == Before::Ready).await;
+                self.context.runtimes.check_copy(&self.task, expected, step == Before::Ready).await;
             let name = &expected.name;
             checked.map_err(|why| {
                 format!(
@@ -73,16 +73,5 @@ impl TaskLoop {
             })?;
         }
         Ok(())
-    }
-
-    /// * `err` - empty when the wait is over.
-    pub(super) fn report_wait(&mut self, err: String) {
-        if err == self.status.err {
-            return;
-        }
-        if !err.is_empty() {
-            tracing::warn!("task {} {err}", self.task.name());
-        }
-        self.observe(TaskStatus { err, ..self.status.clone() });
     }
 }

@@ -11,7 +11,9 @@ use shoal_loops::Backoff;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::{End, RETRY, TaskLoop};
+use super::context::TaskLoop;
+use super::status::End;
+use super::waiting::RETRY;
 use crate::dataplane::DataplaneClient;
 use crate::network;
 use crate::task_state::desired_state::{DesiredState, reached};
@@ -32,7 +34,7 @@ impl TaskLoop {
             Err(why) => return End::rejected(format!("invalid external backend: {why}")),
         };
         let is_adopted = self.status.state() >= TaskState::Starting;
-        match network::forward(&self.dataplane, &self.task, server).await {
+        match network::forward(&self.context.dataplane, &self.task, server).await {
             Err(error) if !is_adopted => {
                 return End::rejected(format!("cannot forward to {server}: {error}"));
             }
@@ -40,9 +42,9 @@ impl TaskLoop {
             Ok(()) => {}
         }
         self.advance(TaskState::Starting, "starting", 0);
-        self.sinks.measured.begin(&self.task, 0, is_adopted);
+        self.context.measured.begin(&self.task, 0, is_adopted);
         let (fails, failing) = watch::channel(false);
-        let failover = fail_over(self.dataplane.clone(), self.task.id.clone(), failing);
+        let failover = fail_over(self.context.dataplane.clone(), self.task.id.clone(), failing);
         tokio::select! {
             () = self.serve(server, &fails) => {}
             _ = failover => {}
@@ -58,19 +60,19 @@ impl TaskLoop {
             0,
             Findings { is_unchecked, ..Findings::recall(&self.status) },
         );
-        let (measured, routes) = (&self.sinks.measured, self.dataplane.routes());
-        monitors.start_external(&self.task, server, self.peers.as_ref(), measured, routes);
+        let (measured, routes) = (&self.context.measured, self.context.dataplane.routes());
+        monitors.start_external(&self.task, server, self.context.peers.as_ref(), measured, routes);
         let (mut desired, mut backoff) = (self.desired.clone(), Backoff::new(RETRY.0, RETRY.1));
         loop {
             tokio::select! {
                 findings = monitors.changed() => {
-                    self.found(&findings);
+                    self.report_findings(&findings);
                     fails.send_replace(findings.not_ready.is_some());
                 }
                 () = reached(&mut desired, DesiredState::Stop) => break,
                 // Encryption changes the MSS.
                 Ok(()) = self.paths.changed() => {
-                    if let Err(error) = network::forward(&self.dataplane, &self.task, server).await {
+                    if let Err(error) = network::forward(&self.context.dataplane, &self.task, server).await {
                         tracing::warn!(%error, "cannot update the forwarder to {server}; retrying");
                         sleep(backoff.next_delay()).await;
                         self.paths.mark_changed();
@@ -90,7 +92,7 @@ impl TaskLoop {
     /// Waits until its flows have ended, or its grace period.
     async fn drain(&mut self) {
         let began = Instant::now();
-        let (measured, id) = (&self.sinks.measured, &self.task.id);
+        let (measured, id) = (&self.context.measured, &self.task.id);
         let (mut seen, mut quiet_since, mut deadline) = (0, None, Duration::MAX);
         let is_quiet = |since: Option<Instant>| since.is_none_or(|it| it.elapsed() >= QUIET_TIME);
         loop {
@@ -105,7 +107,7 @@ impl TaskLoop {
             let limit = match desired.state {
                 // It has no routes any more.
                 DesiredState::Remove => Duration::ZERO,
-                _ if self.shutdown.has_begun() => desired.grace.min(SHUTDOWN_TIMEOUT),
+                _ if self.context.shutdown.has_begun() => desired.grace.min(SHUTDOWN_TIMEOUT),
                 _ => desired.grace,
             };
             // A limit counts from when it is set.

@@ -7,11 +7,11 @@
 use std::time::Duration;
 
 use shoal_api::{Task, TaskState, TaskStatus};
-use shoal_loops::Backoff;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
-use super::{RETRY, TaskLoop};
+use super::context::TaskLoop;
+use super::waiting::{RETRY, retry};
 use crate::executor::ExecutorError;
 use crate::executor::stranded::{Outcome, Stranded, is_vacant};
 use crate::host::eviction::{DiskPressure, TaskData};
@@ -34,13 +34,13 @@ pub(super) enum RescueError {
 impl TaskLoop {
     /// Whether an earlier release may have given the task a volume that strands its data.
     fn may_strand(&self) -> bool {
-        !self.task.written_sources().is_empty() && !self.sinks.files.is_settled(&self.task.id)
+        !self.task.written_sources().is_empty() && !self.context.files.is_settled(&self.task.id)
     }
 
     /// Records that the task strands no data. Without the record, it is merely examined again.
     pub(super) fn settle(&self) {
         if self.may_strand()
-            && let Err(error) = self.sinks.files.settle(&self.task.id)
+            && let Err(error) = self.context.files.settle(&self.task.id)
         {
             tracing::debug!(task.id = %self.task.id, %error, "cannot write the task's files");
         }
@@ -49,8 +49,8 @@ impl TaskLoop {
     /// Waits until the task that this one replaces has put its data in place.
     pub(super) async fn predecessor_settled(&mut self) {
         let began = Instant::now();
-        while let Some(id) = self.volumes.former(&self.task)
-            && !self.sinks.files.is_settled(&id)
+        while let Some(id) = self.context.volumes.former(&self.task)
+            && !self.context.files.is_settled(&id)
             && self.desired.borrow().state < DesiredState::Stop
         {
             if began.elapsed() > LOOKUP_TIMEOUT {
@@ -68,24 +68,26 @@ impl TaskLoop {
     /// Moves the stranded data of a task that no longer runs; does not give up. Its successor waits
     /// meanwhile, or it would start without that data.
     pub(super) async fn rescue(&mut self) {
-        let (begun, mut backoff) = (Instant::now(), Backoff::new(RETRY.0, RETRY.1));
-        while let Err(error) = self.try_rescue().await {
-            tracing::warn!(
-                task.id = %self.task.id, %error,
-                "cannot move the task's anonymous volume into the mount around it; retrying"
-            );
-            if matches!(error, RescueError::Lookup(_)) && begun.elapsed() > LOOKUP_TIMEOUT {
-                self.volume_guard = None;
-            }
-            sleep(backoff.next_delay()).await;
-        }
+        let (id, begun) = (self.task.id.clone(), Instant::now());
+        let failure = "cannot move the task's anonymous volume into the mount around it; retrying";
+        let rescued = retry(&id, failure, self, |it| {
+            Box::pin(async move {
+                let result = it.try_rescue().await;
+                if matches!(result, Err(RescueError::Lookup(_))) && begun.elapsed() > LOOKUP_TIMEOUT
+                {
+                    it.volume_guard = None;
+                }
+                result
+            })
+        });
+        rescued.await;
     }
 
     pub(super) async fn try_rescue(&mut self) -> Result<(), RescueError> {
         if self.may_strand() && has_run(&self.status) {
             for mut stranded in self.controller.stranded().await? {
                 let (id, source) = (self.task.id.clone(), stranded.source.clone());
-                let tasks = self.sinks.files.load()?;
+                let tasks = self.context.files.load()?;
                 let objection = self.objection(&stranded, &tasks);
                 stranded.is_shared |= tasks.iter().any(|(other, status)| {
                     other.id != id
@@ -137,17 +139,17 @@ impl TaskLoop {
     /// Waits until the task leaves the history. Its anonymous volumes may be evicted before that.
     pub(super) async fn stay_in_history(&mut self) {
         let (runner, mut desired) = (self.controller.runner(), self.desired.clone());
-        let (eviction, id) = (self.eviction.clone(), self.task.id.clone());
+        let (context, id) = (self.context.clone(), self.task.id.clone());
         let evicted = async {
             let directories = runner?.anonymous_volumes().await.ok().filter(|it| !it.is_empty())?;
-            Some(eviction.evicted(&id, TaskData { directories, has_volumes: true }).await)
+            Some(context.eviction.evicted(&id, TaskData { directories, has_volumes: true }).await)
         };
         tokio::select! {
             biased;
             () = reached(&mut desired, DesiredState::Remove) => {}
             Some((pressure, _writer)) = evicted => self.free_disk(pressure).await,
         }
-        self.reached(DesiredState::Remove).await;
+        reached(&mut desired, DesiredState::Remove).await;
     }
 
     /// Deletes what an evicted task has written, unless some of it belongs in another mount.

@@ -82,7 +82,7 @@ pub(crate) struct Session {
 impl Session {
     pub(crate) fn host_shutdown(&self) -> HostShutdown {
         HostShutdown {
-            signal: self.worker.shutdown.clone(),
+            signal: self.worker.context.shutdown.clone(),
             obstacles: Arc::clone(&self.obstacles),
             peers: self.peers.clone(),
             dataplane: self.dataplane.clone(),
