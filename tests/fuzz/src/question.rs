@@ -1,6 +1,6 @@
 //! DNS queries of a task, and the responses of upstream servers.
 
-use shoal_agent::fuzzing;
+use shoal_dns::resolver::fuzzing;
 
 use crate::choice;
 

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use shoal_api::{NodeDescription, VolumeReport};
 use shoal_images::Images;
+use shoal_runtime::Runtime;
 use shoal_transport::Credentials;
 use tokio::sync::watch;
 
-use crate::executor::mixed::Runtime;
 use crate::leader::reverse_tunnel::TunnelHandler;
 
 /// What an agent needs to know.
@@ -38,7 +38,7 @@ pub struct Config {
     pub cgroup_root: Option<PathBuf>,
     /// What tasks run from.
     pub images: Images,
-    /// Binary with the subcommands of [`shoal_shim::main`] and [`crate::name_server::main`]; in the
+    /// Binary with the subcommands of [`shoal_shim::main`] and [`shoal_dns::name_server::main`]; in the
     /// daemon it is [`shoal_shim::own_program`].
     pub shim_exe: PathBuf,
     /// How new tasks run. Those that are there go on as they began.

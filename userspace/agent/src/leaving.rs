@@ -5,21 +5,22 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use futures::future::BoxFuture;
 use shoal_api::{Task, TaskState, TaskStatus};
+use shoal_dns::name_server;
 use shoal_images::{Images, remove_tree};
+use shoal_runtime::docker::{self, Docker, attached};
+use shoal_runtime::native::{self, Native};
+use shoal_runtime::observations::now_ns;
+use shoal_runtime::task_files::TaskFiles;
+use shoal_runtime::{Controller, Executor, ExecutorError, KILL_TIMEOUT, RunState};
+use shoal_runtime::{Mixed, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::StartError;
-use crate::executor::docker::{self, Docker, attached};
-use crate::executor::mixed::{Mixed, Runtime};
-use crate::executor::native::{self, Native};
-use crate::executor::{Controller, Executor, ExecutorError, KILL_TIMEOUT, RunState};
 use crate::host::host_shutdown;
 use crate::host::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
-use crate::name_server;
-use crate::task_state::disk::TaskFiles;
-use crate::task_state::observations::now_ns;
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -30,25 +31,27 @@ use crate::task_state::observations::now_ns;
 ///
 /// # Errors
 /// When the directory of the tasks cannot be read.
-pub async fn remove_tasks(
+pub fn remove_tasks(
     state_dir: &Path,
     cgroup_root: Option<PathBuf>,
     images: Images,
     docker_socket: PathBuf,
-) -> Result<(), StartError> {
-    let remove = |mut controller: Box<dyn Controller>, task: Task, _| {
-        let dir = state_dir.join(TASKS).join(&task.id);
-        async move {
-            let stopped = stop(&mut *controller, &task).await;
-            // A container of `docker run` goes on without its networks.
-            name_server::release(&dir).await;
-            stopped?;
-            controller.forget().await
-        }
-    };
-    end_each(state_dir, cgroup_root, images, docker_socket, remove).await?;
-    remove_files(state_dir);
-    Ok(())
+) -> BoxFuture<'_, Result<(), StartError>> {
+    Box::pin(async move {
+        let remove = |mut controller: Box<dyn Controller>, task: Task, _| {
+            let dir = state_dir.join(TASKS).join(&task.id);
+            async move {
+                let stopped = stop(&mut *controller, &task).await;
+                // A container of `docker run` goes on without its networks.
+                name_server::release(&dir).await;
+                stopped?;
+                controller.forget().await
+            }
+        };
+        end_each(state_dir, cgroup_root, images, docker_socket, remove).await?;
+        remove_files(state_dir);
+        Ok(())
+    })
 }
 
 /// Stops the tasks of a host that shuts down while no agent runs, each with its stop signal and
@@ -56,15 +59,18 @@ pub async fn remove_tasks(
 ///
 /// # Errors
 /// When the directory of the tasks cannot be read.
-pub async fn stop_tasks(
+pub fn stop_tasks(
     state_dir: &Path,
     cgroup_root: Option<PathBuf>,
     images: Images,
     docker_socket: PathBuf,
-) -> Result<(), StartError> {
-    let files = TaskFiles::at(state_dir.join(TASKS));
-    let end = |controller, task, status| stop_for_shutdown(controller, task, status, files.clone());
-    end_each(state_dir, cgroup_root, images, docker_socket, end).await
+) -> BoxFuture<'_, Result<(), StartError>> {
+    Box::pin(async move {
+        let files = TaskFiles::at(state_dir.join(TASKS));
+        let end =
+            |controller, task, status| stop_for_shutdown(controller, task, status, files.clone());
+        end_each(state_dir, cgroup_root, images, docker_socket, end).await
+    })
 }
 
 /// Runs `end` for all tasks on disk at once, each for no longer than the task may take to stop.
@@ -130,7 +136,7 @@ async fn end_each<F: Future<Output = Result<(), ExecutorError>> + Send + 'static
 pub(crate) fn remove_files(state_dir: &Path) {
     let tasks = remove_tree(&state_dir.join(TASKS));
     let attached = remove_tree(&state_dir.join(attached::DIR));
-    let logs = remove_tree(&state_dir.join(native::log_config::CONTAINERS));
+    let logs = remove_tree(&state_dir.join(native::CONTAINERS));
     let managers = fs::remove_file(state_dir.join(MANAGERS));
     let routes = fs::remove_file(state_dir.join(ROUTES));
     let starting = fs::remove_file(state_dir.join(STARTING));

@@ -1,27 +1,21 @@
 //! A node's agent: runs the tasks that the managers assign and keeps the kernel's tables equal to
 //! what they say.
 //!
-//! [`Agent::start`] takes the data plane as a [`DataplaneDriver`] and needs a tokio runtime. The session with
-//! the managers, the tasks and the data plane go on without each other: no manager means no news,
-//! not a stop. Whoever embeds it must route the hidden subcommand `shim` to [`shoal_shim::main`],
-//! and [`name_server::VERB`] to [`name_server::main`], before any thread starts.
+//! [`Agent::start`] takes the data plane as a [`DataplaneDriver`] and needs a tokio runtime. The
+//! session with the managers, the tasks and the data plane are independent: without a manager, the
+//! other two keep running. Whoever embeds the agent must route the hidden subcommands of
+//! [`shoal_runtime`] and [`shoal_dns`] before any thread starts.
 
 mod config;
 mod data_path;
 mod dataplane;
-pub mod executor;
-pub mod files;
 mod handshakes;
 mod host;
 mod leader;
 mod leaving;
-pub mod logs;
-pub mod name_server;
 mod network;
 mod peers;
-pub mod priority;
 mod readiness;
-mod resolver;
 mod task;
 mod task_state;
 mod traces;
@@ -38,10 +32,20 @@ use std::time::{Duration, SystemTime};
 pub use readiness::listeners;
 use shoal_api::template::NodeFacts;
 use shoal_api::{SessionRequest, Standing};
+use shoal_dns::name_server::{self, NameServer};
 use shoal_loops::supervise;
 use shoal_routing::DataplaneDriver;
 pub use shoal_routing::directory::{Directory, Task as TaskPlace};
 pub use shoal_routing::meter;
+use shoal_runtime::Executor;
+use shoal_runtime::Mixed;
+use shoal_runtime::Runtime;
+use shoal_runtime::docker::attached::AttachedContainers;
+use shoal_runtime::docker::{self, Docker};
+use shoal_runtime::host::Runtimes;
+use shoal_runtime::native::{self, Native};
+use shoal_runtime::observations::Observations;
+use shoal_runtime::task_files::{TaskFiles, make_private};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -50,19 +54,12 @@ pub use crate::data_path::PathStatus;
 use crate::data_path::{DataPath, IpsecSender};
 use crate::dataplane::Setup;
 pub use crate::dataplane::{Counters, DataplaneClient, DataplaneError, Health};
-use crate::executor::Executor;
-pub use crate::executor::docker::attached::{AttachedContainers, PrepareError};
-use crate::executor::docker::{self, Docker};
-use crate::executor::host::Runtimes;
-use crate::executor::mixed::Mixed;
-pub use crate::executor::mixed::Runtime;
-use crate::executor::native::{self, Native};
 use crate::host::eviction::DiskMonitor;
-pub use crate::host::host_dns::resolvers;
 pub use crate::host::host_shutdown::HostShutdown;
 use crate::host::host_shutdown::ShutdownSignal;
 use crate::host::layout::{LEDGER, MANAGERS, STARTING, TASKS};
 use crate::host::obstacle::Obstacles;
+use crate::leader::dial::DIAL;
 use crate::leader::managers::Managers;
 use crate::leader::notifications::Notifications;
 use crate::leader::publisher::Publisher;
@@ -72,16 +69,11 @@ pub use crate::leader::reverse_tunnel::TunnelHandler;
 pub use crate::leader::session::hold_session;
 use crate::leader::session::{RestartNotice, Session};
 pub use crate::leaving::{remove_tasks, stop_tasks};
-use crate::name_server::NameServer;
 pub use crate::peers::Peers;
 use crate::peers::Wiring;
-#[cfg(feature = "fuzzing")]
-pub use crate::resolver::fuzzing;
 use crate::task::TaskContext;
 use crate::task_state::conditions::Conditions;
-use crate::task_state::disk::TaskFiles;
 pub use crate::task_state::lookup::{LookupError, RunningTask, own_tasks, running_task};
-use crate::task_state::observations::Observations;
 use crate::task_state::secrets::Secrets;
 pub use crate::task_state::task_access::{AccessError, TaskAccess};
 use crate::task_state::volumes::Volumes;
@@ -159,7 +151,7 @@ impl Agent {
     /// When the state directory cannot be used.
     pub fn start(mut config: Config, driver: Box<dyn DataplaneDriver>) -> Result<Self, StartError> {
         let error = |source| StartError { path: config.state_dir.clone(), source };
-        task_state::disk::make_private(&config.state_dir).map_err(error)?;
+        make_private(&config.state_dir).map_err(error)?;
         // As the kernel names it: it is looked for inside the tasks' images.
         config.state_dir = config.state_dir.canonicalize().map_err(error)?;
         // Most starts have none.
@@ -191,9 +183,9 @@ impl Agent {
         let executor = Arc::new(Mixed { native, docker, tasks_dir, state_dir, runtime });
         let credentials = config.credentials.clone();
         let mut agent = Self::start_with(config, driver, executor.clone())?;
-        let (dataplane, managers) = (agent.handle.dataplane.clone(), agent.handle.managers.clone());
+        let (names, managers) = (agent.handle.dataplane.names(), agent.handle.managers.clone());
         let attached =
-            AttachedContainers::start(&executor.docker, dataplane, credentials, managers);
+            AttachedContainers::start(&executor.docker, names, credentials, DIAL, managers);
         agent.handle.attached_containers = Some(attached);
         Ok(agent)
     }
@@ -211,7 +203,7 @@ impl Agent {
             let path = path.clone();
             move |source| StartError { path, source }
         };
-        task_state::disk::make_private(&config.state_dir).map_err(error(&config.state_dir))?;
+        make_private(&config.state_dir).map_err(error(&config.state_dir))?;
         let tasks = config.state_dir.join(TASKS);
         let files = TaskFiles::open(tasks.clone()).map_err(error(&tasks))?;
         let file = config.state_dir.join(MANAGERS);

@@ -13,12 +13,12 @@ use std::os::fd::OwnedFd;
 use ipnetwork::{IpNetwork, Ipv6Network};
 use shoal_api::external::{Server, target_ports};
 use shoal_api::{Attachment, EngineNetworks, Protocol, Task, single_ports};
+use shoal_dns::name_server::{NameServer, Registration};
 use shoal_routing::TaskLink;
 use shoal_routing::driver::EGRESS_ADDRESS;
 use shoal_routing::keys::parse_mac;
 
 use crate::dataplane::{DataplaneClient, DataplaneError};
-use crate::name_server::{NameServer, Registration};
 
 /// The gateway beside [`EGRESS_ADDRESS`].
 const EGRESS_GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
@@ -70,7 +70,7 @@ pub(crate) async fn attach(
         dataplane.attach(link, netns).await?;
     }
     let Some((name_server, pid)) = name_server else { return Ok(None) };
-    let registered = name_server.register(task, overlays(task), netns, pid).await;
+    let registered = name_server.register(task, netns, pid).await;
     registered.map(Some).map_err(NetworkError::Resolver)
 }
 
@@ -87,11 +87,6 @@ pub(crate) async fn forward(
         dataplane.forward(link, server).await?;
     }
     Ok(())
-}
-
-/// The VNIs of a task's overlay networks.
-pub(crate) fn overlays(task: &Task) -> Vec<u32> {
-    task.attachments.iter().map(|attachment| attachment.vni).filter(|vni| *vni != 0).collect()
 }
 
 /// The numbers of a task's interfaces: one for each attachment, and that of its own way out.

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use shoal_api::assignment_change::Item;
 use shoal_api::{Assignments, AssignmentsType, Task, TaskState, TaskStatus};
+use shoal_runtime::KILL_TIMEOUT;
+use shoal_runtime::task_files::usable_id;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::executor::KILL_TIMEOUT;
 use crate::task::{self, TaskContext};
 use crate::task_state::desired_state::{DesiredState, DesiredTask};
-use crate::task_state::disk::usable_id;
 use crate::traffic::Findings;
 
 /// All tasks of the node. Dropping it ends their loops and leaves the tasks running.
@@ -150,17 +150,17 @@ mod tests {
 
     use async_trait::async_trait;
     use shoal_api::LogOptions;
+    use shoal_dns::name_server::NameServer;
+    use shoal_runtime::host::Runtimes;
+    use shoal_runtime::task_files::TaskFiles;
+    use shoal_runtime::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState};
     use tokio::time::sleep;
 
     use super::*;
     use crate::dataplane::tests::Recorder;
     use crate::dataplane::{DataplaneClient, Setup};
-    use crate::executor::host::Runtimes;
-    use crate::executor::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState};
     use crate::host::eviction::DiskMonitor;
     use crate::host::obstacle::Obstacles;
-    use crate::name_server::NameServer;
-    use crate::task_state::disk::TaskFiles;
     use crate::task_state::secrets::Secrets;
 
     /// Its tasks run and cannot be killed.

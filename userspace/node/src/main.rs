@@ -8,7 +8,7 @@ mod daemon;
 
 use std::process::ExitCode;
 
-use shoal_agent::name_server;
+use shoal_dns::name_server;
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os();

@@ -19,6 +19,7 @@ pub mod launcher;
 pub mod logs;
 mod mounting;
 mod mounts;
+pub mod netns;
 mod output;
 mod populate;
 pub mod priority;

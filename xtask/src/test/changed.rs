@@ -22,7 +22,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("remote", &["cli/src/ssh", "cli/src/client", "login", "daemon/user", "leader/users"]),
     ("crowd", &["ebpf/"]),
     ("database", &["mesh/control/", "volume"]),
-    ("docker", &["agent/src/executor/docker", "engine-api/src/engine", "lab/engine"]),
+    ("docker", &["runtime/src/docker", "engine-api/src/engine", "lab/engine"]),
     ("doctor", &["doctor", "rollout/failure"]),
     ("egress", DATA_PLANE),
     ("encryption", &["crypt", "wireguard"]),
@@ -31,7 +31,16 @@ const MODULES: &[(&str, &[&str])] = &[
     ("exec", RUNTIME),
     ("figures", &["autoscal", "metrics", "usage", "meter", "cli/src/top", "cli/src/flows"]),
     ("files", RUNTIME),
-    ("host_network", &["userspace/agent/", "userspace/shim/", "host_network"]),
+    (
+        "host_network",
+        &[
+            "userspace/agent/",
+            "userspace/runtime/",
+            "userspace/dns/",
+            "userspace/shim/",
+            "host_network",
+        ],
+    ),
     ("host_settings", &["userspace/dataplane/", "docs/installation.md"]),
     ("images", RUNTIME),
     ("ingress", DATA_PLANE),
@@ -39,7 +48,16 @@ const MODULES: &[(&str, &[&str])] = &[
     ("lab", &[LAB]),
     ("lifecycle", MANAGERS),
     ("logs", RUNTIME),
-    ("long_life", &["userspace/agent/", "userspace/dataplane/", "reaper"]),
+    (
+        "long_life",
+        &[
+            "userspace/agent/",
+            "userspace/runtime/",
+            "userspace/dns/",
+            "userspace/dataplane/",
+            "reaper",
+        ],
+    ),
     ("manual", &["README.md", "docs/"]),
     ("mesh", DATA_PLANE),
     ("monitoring", &["metrics", "dashboard", "examples/monitoring/"]),
@@ -88,8 +106,14 @@ const MODULES: &[(&str, &[&str])] = &[
 const DATA_PLANE: &[&str] = &["ebpf/", "mesh/routing/", "userspace/dataplane/"];
 const MANAGERS: &[&str] =
     &["mesh/control/", "mesh/identity/", "userspace/manager/", "userspace/transport/"];
-const RUNTIME: &[&str] =
-    &["userspace/agent/", "userspace/shim/", "userspace/images/", "userspace/proxy/"];
+const RUNTIME: &[&str] = &[
+    "userspace/agent/",
+    "userspace/runtime/",
+    "userspace/dns/",
+    "userspace/shim/",
+    "userspace/images/",
+    "userspace/proxy/",
+];
 const CLIENTS: &[&str] =
     &["userspace/cli/", "userspace/docker-model/", "userspace/engine-api/", "userspace/stack/"];
 /// The reference, beside what the binary says.

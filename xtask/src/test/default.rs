@@ -20,11 +20,13 @@ use crate::shell::{cargo, is_check, is_root};
 use crate::{build, setup};
 
 /// Crates whose unit tests need further tools or a long build. The check runs them later.
-const LATER_CRATES: [&str; 7] = [
+const LATER_CRATES: [&str; 9] = [
     "shoal-agent",
+    "shoal-dns",
     "shoal-fuzz",
     "shoal-images",
     "shoal-manager",
+    "shoal-runtime",
     "shoal-shim",
     "shoal-simulation",
     "xtask",

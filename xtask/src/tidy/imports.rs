@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 30] = [
+const TABLE: [(&str, &[&str]); 32] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -27,9 +27,25 @@ const TABLE: [(&str, &[&str]); 30] = [
         "shoal-manager",
         &["shoal-control", "shoal-transport", "shoal-identity", "shoal-api", "shoal-loops"],
     ),
+    ("shoal-dns", &["shoal-routing", "shoal-shim", "shoal-api", "shoal-loops"]),
+    (
+        "shoal-runtime",
+        &[
+            "shoal-dns",
+            "shoal-routing",
+            "shoal-transport",
+            "shoal-shim",
+            "shoal-images",
+            "shoal-proxy",
+            "shoal-api",
+            "shoal-loops",
+        ],
+    ),
     (
         "shoal-agent",
         &[
+            "shoal-runtime",
+            "shoal-dns",
             "shoal-routing",
             "shoal-transport",
             "shoal-shim",
@@ -66,6 +82,8 @@ const TABLE: [(&str, &[&str]); 30] = [
             "shoal-shim",
             "shoal-manager",
             "shoal-agent",
+            "shoal-runtime",
+            "shoal-dns",
             "shoal-dataplane",
             "shoal-engine-api",
             "shoal-images",
@@ -83,7 +101,7 @@ const TABLE: [(&str, &[&str]); 30] = [
         "shoal-fuzz",
         &[
             "shoal-manager",
-            "shoal-agent",
+            "shoal-dns",
             "shoal-tests",
             "shoal-identity",
             "shoal-datapath",

@@ -2,7 +2,7 @@
 //!
 //! This crate's tests start it as the daemon starts itself.
 
-use shoal_agent::name_server;
+use shoal_dns::name_server;
 
 fn main() -> std::io::Result<()> {
     // Called as `shoal-shim shim --dir DIR`, as the daemon calls `/proc/self/exe`.

@@ -20,6 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use shoal_api::{CheckTunnelResponse, KernelReport, Way, WayState};
 use shoal_loops::{End, supervise};
@@ -109,30 +110,34 @@ impl PathStatus {
 
     /// Exchanges TCP data with the nodes that respond to probes. Encryption hides the tunnel from
     /// hypervisors and NICs, so there is nothing to test then.
-    pub async fn check_tunnel(&self) -> CheckTunnelResponse {
-        /// The tunnel's headers over IPv6, and those of the inner packet.
-        const HEADERS: usize = 70 + 40;
-        let routes = Arc::clone(&self.dataplane.routes().borrow());
-        let mss = mtu(&self.dataplane).saturating_sub(HEADERS).clamp(536, 16_000);
-        let (own, mss) = (routes.own, u32::try_from(mss).expect("it is clamped"));
-        let mut response = CheckTunnelResponse::default();
-        // A firewall that drops packets on the loopback would fail every test.
-        if routes.is_encrypted || !matches!(transfer::test([own; 2], mss).await, Ok(None)) {
-            return response;
-        }
-        let is_open = |it| matches!(self.found.borrow().ways.get(it), Some((_, WayState::Open)));
-        let peers = routes.peers.iter().filter(|(_, it)| it.has_path_test && is_open(&it.address));
-        let peers: Vec<_> = peers.map(|(number, peer)| (*number, peer.name.clone())).collect();
-        let test = |(peer, name)| async move { (name, transfer::test([own, peer], mss).await) };
-        let mut results = stream::iter(peers).map(test).buffered(transfer::CONCURRENT);
-        while let Some((name, result)) = results.next().await {
-            match result {
-                Ok(Some(Failure::Unconnected)) => response.unconnected.push(name),
-                Ok(Some(Failure::Stalled)) => response.stalled.push(name),
-                Ok(None) | Err(_) => {}
+    pub fn check_tunnel(&self) -> BoxFuture<'_, CheckTunnelResponse> {
+        Box::pin(async move {
+            /// The tunnel's headers over IPv6, and those of the inner packet.
+            const HEADERS: usize = 70 + 40;
+            let routes = Arc::clone(&self.dataplane.routes().borrow());
+            let mss = mtu(&self.dataplane).saturating_sub(HEADERS).clamp(536, 16_000);
+            let (own, mss) = (routes.own, u32::try_from(mss).expect("it is clamped"));
+            let mut response = CheckTunnelResponse::default();
+            // A firewall that drops packets on the loopback would fail every test.
+            if routes.is_encrypted || !matches!(transfer::test([own; 2], mss).await, Ok(None)) {
+                return response;
             }
-        }
-        response
+            let is_open =
+                |it| matches!(self.found.borrow().ways.get(it), Some((_, WayState::Open)));
+            let peers =
+                routes.peers.iter().filter(|(_, it)| it.has_path_test && is_open(&it.address));
+            let peers: Vec<_> = peers.map(|(number, peer)| (*number, peer.name.clone())).collect();
+            let test = |(peer, name)| async move { (name, transfer::test([own, peer], mss).await) };
+            let mut results = stream::iter(peers).map(test).buffered(transfer::CONCURRENT);
+            while let Some((name, result)) = results.next().await {
+                match result {
+                    Ok(Some(Failure::Unconnected)) => response.unconnected.push(name),
+                    Ok(Some(Failure::Stalled)) => response.stalled.push(name),
+                    Ok(None) | Err(_) => {}
+                }
+            }
+            response
+        })
     }
 }
 

@@ -9,10 +9,9 @@ use std::time::Duration;
 use prost::Message as _;
 use shoal_api::Assignments;
 use shoal_routing::State;
+use shoal_runtime::task_files;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
-
-use crate::task_state::disk;
 
 /// Changes within this time are written together.
 const DELAY: Duration = Duration::from_millis(200);
@@ -59,7 +58,7 @@ impl Saved {
         let (file, routes) = (self.file.clone(), state.save());
         self.delay = DELAY.max(begun.elapsed() * SHARE);
         self.writing = Some(spawn_blocking(move || {
-            if let Err(error) = disk::replace(&file, &routes.encode_to_vec()) {
+            if let Err(error) = task_files::replace(&file, &routes.encode_to_vec()) {
                 tracing::debug!(%error, "cannot save the routes");
             }
         }));

@@ -7,11 +7,11 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_runtime::KILL_TIMEOUT;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::dataplane::DataplaneClient;
-use crate::executor::KILL_TIMEOUT;
 use crate::host::obstacle::Obstacles;
 use crate::leader::reporter::Reporter;
 use crate::peers::Peers;

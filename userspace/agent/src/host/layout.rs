@@ -1,7 +1,7 @@
 //! Names of what the agent keeps in the daemon's state directory.
 
-/// A directory with one directory per task.
-pub(crate) const TASKS: &str = "tasks";
+pub(crate) use shoal_runtime::task_files::TASKS;
+
 /// The managers' addresses.
 pub(crate) const MANAGERS: &str = "managers.json";
 /// The routes that the kernel holds.

@@ -14,12 +14,12 @@ use parking_lot::Mutex;
 use rustix::fs::{StatVfs, StatVfsMountFlags, statvfs};
 use shoal_api::Obstacle;
 use shoal_loops::{End, supervise};
+use shoal_runtime::docker;
+use shoal_runtime::native::is_directory;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
-use crate::executor::docker;
-use crate::executor::native::spec::is_directory;
 use crate::host::eviction;
 
 /// Between two looks.

@@ -11,8 +11,7 @@ use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
 use shoal_routing::outlier::Queue;
-
-use crate::host::netns;
+use shoal_shim::netns;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 /// Flags of a request for one socket, and for all that match.

@@ -17,16 +17,18 @@ const HEAD_START: Duration = Duration::from_millis(100);
 /// reply.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The timeouts of connections to managers.
+pub(crate) const DIAL: Dial = Dial {
+    connect_timeout: RESPONSE_TIMEOUT,
+    handshake_timeout: HANDSHAKE_TIMEOUT,
+    keepalive_interval: KEEPALIVE_INTERVAL,
+    keepalive_timeout: RESPONSE_TIMEOUT,
+    keepalive_while_idle: true,
+};
+
 /// Connects to a manager; a dead one is found soon.
 pub(crate) async fn connect(credentials: &Credentials, addr: &str) -> Result<Channel, DialError> {
-    let dial = Dial {
-        connect_timeout: RESPONSE_TIMEOUT,
-        handshake_timeout: HANDSHAKE_TIMEOUT,
-        keepalive_interval: KEEPALIVE_INTERVAL,
-        keepalive_timeout: RESPONSE_TIMEOUT,
-        keepalive_while_idle: true,
-    };
-    shoal_transport::connect(credentials, addr, &dial).await
+    shoal_transport::connect(credentials, addr, &DIAL).await
 }
 
 /// Connects to whichever manager responds first. The addresses are tried in their order, and none

@@ -9,8 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-
-use crate::task_state::disk;
+use shoal_runtime::task_files;
 
 /// The known managers.
 #[derive(Debug)]
@@ -121,7 +120,7 @@ impl Managers {
 
 fn write(file: &Path, kept: &Kept) -> io::Result<()> {
     let json = serde_json::to_vec_pretty(kept).expect("lists of strings have a JSON form");
-    disk::replace(file, &json)
+    task_files::replace(file, &json)
 }
 
 #[cfg(test)]

@@ -13,6 +13,9 @@ use std::time::Duration;
 use futures::stream::{self, Stream, StreamExt as _};
 use shoal_api::log_broker_client::LogBrokerClient;
 use shoal_api::{ListenRequest, LogContext, LogMessage, PublishRequest, Subscription};
+use shoal_runtime::task_files::usable_id;
+use shoal_runtime::{Executor, ExecutorError};
+use shoal_shim::logs::record::Record;
 use shoal_transport::Credentials;
 use tokio::sync::OnceCell;
 use tokio::task::{AbortHandle, JoinSet};
@@ -20,10 +23,7 @@ use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::executor::{Executor, ExecutorError};
 use crate::leader::dial::connect;
-use crate::logs::Record;
-use crate::task_state::disk::usable_id;
 
 /// Before the leader is asked again for what is wanted: it may just have been elected.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use shoal_api::template::{NodeFacts, TemplateError};
 use shoal_api::{Task, TaskStatus};
+use shoal_dns::name_server::{NameServer, Registration};
 use shoal_routing::encryption::TaskPaths;
+use shoal_runtime::host::Runtimes;
+use shoal_runtime::observations::Observations;
+use shoal_runtime::task_files::TaskFiles;
+use shoal_runtime::{Controller, Executor};
 use tokio::sync::watch;
 
 use crate::dataplane::DataplaneClient;
-use crate::executor::host::Runtimes;
-use crate::executor::{Controller, Executor};
 use crate::host::eviction::DiskMonitor;
 use crate::host::host_shutdown::ShutdownSignal;
 use crate::host::obstacle::Obstacles;
 use crate::leader::reporter::Reporter;
-use crate::name_server::{NameServer, Registration};
 use crate::peers::Peers;
 use crate::task_state::conditions::Conditions;
 use crate::task_state::desired_state::DesiredTask;
-use crate::task_state::disk::TaskFiles;
-use crate::task_state::observations::Observations;
 use crate::task_state::secrets::Secrets;
 use crate::task_state::volumes::{VolumeGuard, Volumes};
 use crate::usage::MeasuredTasks;

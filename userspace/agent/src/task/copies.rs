@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use shoal_runtime::host::Runtimes;
 use tokio::time::{Instant, sleep};
 
 use super::context::TaskLoop;
 use super::waiting::Stopped;
-use crate::executor::host::Runtimes;
 use crate::task_state::desired_state::DesiredState;
 
 /// Between two checks, since a disk or an engine's volume can appear without the daemon.

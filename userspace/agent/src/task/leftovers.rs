@@ -1,22 +1,22 @@
 //! The anonymous volumes of a task that has ended.
 //!
 //! They stay while the task is in the history, unless they have filled a manager's disk. One that
-//! covered a part of a named volume is [moved there](crate::executor::stranded) before the task's
+//! covered a part of a named volume is [moved there](shoal_runtime::stranded) before the task's
 //! successor is prepared, and no eviction deletes its data.
 
 use std::time::Duration;
 
 use shoal_api::{Task, TaskState, TaskStatus};
+use shoal_runtime::ExecutorError;
+use shoal_runtime::stranded::{Outcome, Stranded, is_vacant};
+use shoal_runtime::task_files::created_at_ns;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::context::TaskLoop;
 use super::waiting::{RETRY, retry};
-use crate::executor::ExecutorError;
-use crate::executor::stranded::{Outcome, Stranded, is_vacant};
 use crate::host::eviction::{DiskPressure, TaskData};
 use crate::task_state::desired_state::{DesiredState, reached};
-use crate::task_state::disk::created_at_ns;
 
 /// How long an ended task holds up its successor while its runtime does not respond: an engine may
 /// have been uninstalled.

@@ -9,6 +9,7 @@ use shoal_api::template::{self, NodeFacts, TemplateError};
 use shoal_api::{Task, TaskState, TaskStatus};
 use shoal_loops::Backoff;
 use shoal_routing::Condition;
+use shoal_runtime::{ExecutorError, RunState, api_socket};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -16,7 +17,6 @@ use super::context::{TaskContext, TaskLoop};
 use super::copies::Before;
 use super::status::End;
 use super::waiting::{Stopped, until_stopped};
-use crate::executor::{ExecutorError, RunState, api_socket};
 use crate::task_state::desired_state::{DesiredState, DesiredTask, reached};
 use crate::traffic::Findings;
 

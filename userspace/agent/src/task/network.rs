@@ -4,16 +4,17 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use shoal_api::Predefined;
+use shoal_dns::name_server::Registration;
+use shoal_dns::resolver;
 use shoal_loops::Backoff;
+use shoal_runtime::RunState;
 use tokio::time::sleep;
 
 use super::context::TaskLoop;
 use super::waiting::{RETRY, retry};
 use crate::dataplane::DataplaneError;
-use crate::executor::RunState;
-use crate::name_server::Registration;
+use crate::handshakes;
 use crate::network::{self, NetworkError};
-use crate::{handshakes, resolver};
 
 /// The attempts to attach a new task, before it is rejected.
 const ATTACH_TRIES: u32 = 4;
@@ -77,7 +78,7 @@ impl TaskLoop {
     /// Tells the name server and the executor that the task has its interfaces.
     pub(super) fn attached(&mut self, registration: Option<Registration>) {
         match &self.registration {
-            Some(known) => known.set_networks(network::overlays(&self.task)),
+            Some(known) => known.set_networks(resolver::overlays(&self.task)),
             None => self.registration = registration,
         }
         self.controller.attached(&self.task);

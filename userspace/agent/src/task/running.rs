@@ -5,13 +5,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use shoal_api::TaskStatus;
+use shoal_runtime::health::{Monitor, Unhealthy};
+use shoal_runtime::{Controller, Exit, RunState};
 use tokio::time::{sleep, timeout};
 
 use super::context::TaskLoop;
 use super::status::End;
 use super::waiting::{RETRY, retry};
-use crate::executor::health::{Monitor, Unhealthy};
-use crate::executor::{Controller, Exit, RunState};
 use crate::host::eviction::{DiskPressure, TaskData, Writer};
 use crate::host::host_shutdown;
 use crate::readiness;

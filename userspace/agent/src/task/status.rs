@@ -2,10 +2,10 @@
 
 use shoal_api::{ErrorReason, Failure, Obstacle, TaskCondition, TaskState, TaskStatus};
 use shoal_routing::Condition;
+use shoal_runtime::Exit;
+use shoal_runtime::observations::now_ns;
 
 use super::context::TaskLoop;
-use crate::executor::Exit;
-use crate::task_state::observations::now_ns;
 use crate::traffic::Findings;
 
 /// How a task ends.

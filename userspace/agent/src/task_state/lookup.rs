@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use shoal_api::{Task, TaskState, TaskStatus};
+use shoal_runtime::docker::Docker;
+use shoal_runtime::task_files::TaskFiles;
 
-use crate::executor::docker::Docker;
 use crate::host::layout::TASKS;
-use crate::task_state::disk::TaskFiles;
 
 /// Why there is no such task to go to.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

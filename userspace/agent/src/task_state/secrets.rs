@@ -12,9 +12,8 @@ use shoal_api::template::{FileTemplateError, NodeFacts, expand_file};
 use shoal_api::{
     Assignments, AssignmentsType, ContainerSpec, FileKind, FileSpec, PullOptions, Task,
 };
+use shoal_runtime::MemoryFile;
 use tokio::sync::watch;
-
-use crate::executor::MemoryFile;
 
 /// Why a task cannot have its files.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

@@ -19,15 +19,15 @@ use shoal_api::{
     Attachment, ContainerSpec, LogOptions, Mount, MountType, Network, NetworkSpec, RouteNetwork,
     SubscribeLogsResponse, Task, TaskDetails, TaskState,
 };
+use shoal_runtime::disk_usage::bytes_below;
+use shoal_runtime::observations::Observations;
+use shoal_runtime::task_files::TaskFiles;
+use shoal_runtime::{Controller, Executor, ExecutorError, RunState, health};
 use shoal_shim::protocol::{self, CONFIG, LAYER, Source};
 use tokio::time::timeout;
 
 use crate::dataplane::DataplaneClient;
-use crate::executor::{Controller, Executor, ExecutorError, RunState, health};
-use crate::host::eviction::bytes_below;
 use crate::leader::publisher::piece;
-use crate::task_state::disk::TaskFiles;
-use crate::task_state::observations::Observations;
 
 /// Why a task cannot be reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use shoal_routing::Condition;
 use shoal_routing::meter::ConnectionEvent;
 use shoal_routing::outlier::{Fault, INTERVALS, Reading, SURVEY_TIME, Tracker};
+use shoal_runtime::observations::now_ns;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -13,7 +14,6 @@ use super::findings::Findings;
 use super::listeners::Listeners;
 use crate::dataplane::Routes;
 use crate::peers::{Peers, Survey};
-use crate::task_state::observations::now_ns;
 use crate::usage::{ClientEvents, MeasuredTasks};
 
 /// Between two searches for a task's listening sockets, while it gets connections: usually, and

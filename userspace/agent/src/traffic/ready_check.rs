@@ -17,13 +17,13 @@ use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
 use shoal_api::readiness::Probe;
 use shoal_api::{ReadinessCheck, Task};
+use shoal_shim::netns;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::findings::Findings;
 use super::syn_probe::SynProbe;
-use crate::host::netns;
 
 /// The longest interval until the first result, so that a long one does not delay a task's start.
 const START_INTERVAL: Duration = Duration::from_millis(500);

@@ -9,10 +9,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use shoal_runtime::task_files;
 
 use super::tasks::{Ended, Measured, State};
 use super::totals::Totals;
-use crate::task_state::disk;
 
 /// How long a service keeps its series after its last task on this node, for the last scrapes.
 const LINGER: Duration = Duration::from_secs(5 * 60);
@@ -109,7 +109,7 @@ impl Ledger {
     pub(super) fn save(&mut self) {
         let Some(accounts) = self.accounts.as_ref().filter(|_| !self.is_saved) else { return };
         let text = serde_json::to_vec(accounts).expect("numbers and names are JSON");
-        match disk::replace(&self.file, &text) {
+        match task_files::replace(&self.file, &text) {
             Ok(()) => self.is_saved = true,
             Err(error) => {
                 tracing::debug!(%error, "service counters will reset when the daemon restarts");

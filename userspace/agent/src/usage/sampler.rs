@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use shoal_api::{
     DropSample, FlowsResponse, HostSample, IngressSample, NodeSample, TaskSample, Usage,
@@ -105,21 +106,23 @@ impl Sampler {
     ///
     /// # Errors
     /// The agent was shut down.
-    pub async fn figures(&self) -> Result<Figures, DataplaneError> {
-        self.sampled(|state, tasks, now| {
-            let services = state.ledger.figures(&mut tasks.lock(), now);
-            state.ledger.save();
-            let active = state.ingress.values().filter(|it| it.active_at.is_some());
-            let mut ingress: BTreeMap<_, _> =
-                active.map(|it| (it.name.clone(), it.total)).collect();
-            if state.other_ingress != Counter::default() {
-                ingress.insert(OTHER_SERVICES.to_owned(), state.other_ingress);
-            }
-            let meter = tasks.meter.as_deref();
-            let (reasons, occupancy) = (reasons(meter), state.occupancy(meter, now));
-            Figures { services, ingress: ingress.into_iter().collect(), reasons, occupancy }
+    pub fn figures(&self) -> BoxFuture<'_, Result<Figures, DataplaneError>> {
+        Box::pin(async move {
+            self.sampled(|state, tasks, now| {
+                let services = state.ledger.figures(&mut tasks.lock(), now);
+                state.ledger.save();
+                let active = state.ingress.values().filter(|it| it.active_at.is_some());
+                let mut ingress: BTreeMap<_, _> =
+                    active.map(|it| (it.name.clone(), it.total)).collect();
+                if state.other_ingress != Counter::default() {
+                    ingress.insert(OTHER_SERVICES.to_owned(), state.other_ingress);
+                }
+                let meter = tasks.meter.as_deref();
+                let (reasons, occupancy) = (reasons(meter), state.occupancy(meter, now));
+                Figures { services, ingress: ingress.into_iter().collect(), reasons, occupancy }
+            })
+            .await
         })
-        .await
     }
 
     /// Logs the connections that the filter takes, until what is returned is dropped.

@@ -353,7 +353,7 @@ async fn a_task_may_open_as_many_files_as_the_daemon_could_when_it_was_started()
     need_root!();
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, 1_000, hard).unwrap();
-    shoal_agent::files::allow_many();
+    shoal_runtime::file_limit::allow_many();
     assert!(getrlimit(Resource::RLIMIT_NOFILE).unwrap().0 >= hard);
     let (node, manager) = (Node::new(), Manager::start().await);
     let _agent = node.agent(&[&manager.addr]);

@@ -15,15 +15,16 @@ use crate::common::node::{Node, alive, signal, task};
 use crate::{hostile, volumes};
 use futures::StreamExt as _;
 use nix::sys::signal::Signal;
-use shoal_agent::executor::Executor as _;
-use shoal_agent::executor::docker::{Docker, Options};
-use shoal_agent::executor::host::Runtimes;
-use shoal_agent::{Agent, Config, Runtime};
+use shoal_agent::{Agent, Config};
 use shoal_api::assignment_change::Item;
 use shoal_api::{
     ContainerSpec, FileReference, FileSpec, HealthConfig, LogDriver, LogOptions, LogStream, Mount,
     MountType, Obstacle, ResourceLimits, ResourceRequirements, Secret, Task, TaskState, Ulimit,
 };
+use shoal_runtime::Executor as _;
+use shoal_runtime::Runtime;
+use shoal_runtime::docker::{Docker, Options};
+use shoal_runtime::host::Runtimes;
 use shoal_tests::lab::engine::IMAGE;
 use shoal_tests::lab::{Lab, wait_for};
 use shoal_tests::{needs_root, root, unique};

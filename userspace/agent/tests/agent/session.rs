@@ -8,9 +8,9 @@ use crate::common::node::{Node, script};
 use crate::common::wire::Wire;
 use crate::common::{eventually, pki};
 use shoal_agent::Agent;
-use shoal_agent::executor::simulated::Simulated;
 use shoal_api::session_message::Message;
 use shoal_api::{NodeRole, Standing, Subscription, TaskState, TaskStatus};
+use shoal_runtime::simulated::Simulated;
 
 #[tokio::test]
 async fn a_follower_sends_the_agent_to_the_leader() {

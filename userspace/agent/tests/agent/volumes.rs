@@ -7,8 +7,8 @@ use std::slice;
 use prost::Message as _;
 use serde_json::json;
 use shoal_agent::Agent;
-use shoal_agent::executor::host::Runtimes;
 use shoal_api::{Meta, Mount, MountType, Task, TaskState};
+use shoal_runtime::host::Runtimes;
 use shoal_tests::images::{Layer, saved};
 use shoal_tests::needs_root;
 

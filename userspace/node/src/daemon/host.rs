@@ -38,7 +38,7 @@ pub fn description(config: &Config) -> NodeDescription {
         wireguard_endpoint: config.wireguard_endpoint.map(|it| it.to_string()).unwrap_or_default(),
         feature_level: shoal_api::features::LEVEL,
         metrics_addr: config.metrics_addr.map(|addr| addr.to_string()).unwrap_or_default(),
-        subnets: subnets(&routes(&shoal_agent::resolvers()).unwrap_or_else(|error| {
+        subnets: subnets(&routes(&shoal_dns::host_dns::resolvers()).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot list this host's routes: networks may overlap them");
             BTreeSet::new()
         })),

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::{Duration, UNIX_EPOCH};
 
-use shoal_agent::{AccessError, AgentHandle, AttachedContainers, FlowFilter, PrepareError};
+use shoal_agent::{AccessError, AgentHandle, FlowFilter};
 use shoal_api::local_server::Local as Service;
 use shoal_api::{
     BackupPiece, BackupRequest, BypassInfo, CheckTunnelRequest, CheckTunnelResponse,
@@ -18,6 +18,7 @@ use shoal_api::{
     TraceRequest, TrafficRequest, TrafficResponse, UnlockRequest, UnlockResponse,
 };
 use shoal_cli::sentence::sentence;
+use shoal_runtime::docker::attached::{AttachedContainers, PrepareError};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};

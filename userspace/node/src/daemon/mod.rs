@@ -37,9 +37,9 @@ mod volume_report;
 use std::thread;
 use std::time::Duration;
 
-use shoal_agent::executor::host::Runtimes;
 use shoal_cli::config::{Config, LogFormat, Xdp};
 use shoal_loops::supervise;
+use shoal_runtime::host::Runtimes;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
@@ -84,7 +84,7 @@ pub fn stop_tasks(config: &Config) -> anyhow::Result<()> {
             info!("the host is not shutting down, so tasks keep running");
             return Ok(());
         }
-        shoal_agent::files::allow_many();
+        shoal_runtime::file_limit::allow_many();
         let state = StateDir::open(&config.state_dir)?;
         let (cgroups, docker) = (host::cgroup_root(config), config.docker_socket.clone());
         Ok(shoal_agent::stop_tasks(state.path(), cgroups, images::of(config), docker).await?)
@@ -110,8 +110,8 @@ pub fn main(config: Config) -> anyhow::Result<()> {
     // A core dump would put the cluster's keys and the tasks' secrets on a disk.
     nix::sys::prctl::set_dumpable(false)?;
     swap::keep_out()?;
-    shoal_agent::files::allow_many();
-    shoal_agent::priority::raise();
+    shoal_runtime::file_limit::allow_many();
+    shoal_shim::priority::raise();
     let threads = thread::available_parallelism().map_or(THREADS_MIN, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads.max(THREADS_MIN))

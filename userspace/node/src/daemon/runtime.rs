@@ -6,10 +6,10 @@
 use std::path::Path;
 use std::{fmt, fs};
 
-use shoal_agent::Runtime;
-use shoal_agent::executor::docker::{self, Presence};
-use shoal_agent::executor::past;
 use shoal_cli::config::{Config, Runtime as Setting};
+use shoal_runtime::Runtime;
+use shoal_runtime::docker::{self, Presence};
+use shoal_runtime::past;
 use tracing::{info, warn};
 
 use super::state;

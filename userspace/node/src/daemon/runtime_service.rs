@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use shoal_agent::executor::host::{Runtimes, VolumeError};
 use shoal_api::runtime_server::Runtime;
 use shoal_api::{
     CheckTasksRequest, CheckTasksResponse, CreateVolumeRequest, CreateVolumeResponse,
@@ -10,6 +9,7 @@ use shoal_api::{
     ListSocketsResponse, ListVolumesRequest, ListVolumesResponse, RemoveVolumeRequest,
     RemoveVolumeResponse, VolumePiece,
 };
+use shoal_runtime::host::{Runtimes, VolumeError};
 use tokio_stream::StreamExt as _;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status, Streaming};

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use shoal_agent::executor::host::Runtimes;
 use shoal_api::VolumeReport;
 use shoal_loops::{End, supervise};
+use shoal_runtime::host::Runtimes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -167,7 +167,7 @@ fn complete(items: impl IntoIterator<Item = Item>) -> Arc<Assignments> {
 
 #[tokio::test]
 async fn a_ban_waits_for_none_of_a_thousand_queued_tasks() {
-    crate::files::allow_many();
+    shoal_runtime::file_limit::allow_many();
     let network = deny_list::network("203.0.113.7").unwrap();
     let ban = Item::DenyList(DenyList::of(deny_list::shard(network), &[network].into()));
     for are_starting in [true, false] {

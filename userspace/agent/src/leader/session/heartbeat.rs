@@ -7,6 +7,7 @@ use shoal_api::dispatcher_client::DispatcherClient;
 use shoal_api::{
     HeartbeatRequest, HeartbeatResponse, Obstacle, SessionStart, StampOrder, VolumeReport,
 };
+use shoal_runtime::host::Runtimes;
 use shoal_transport::Credentials;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -16,7 +17,6 @@ use tonic::transport::Channel;
 use super::call::{Ended, MISSED, answer, refused};
 use crate::data_path::Paths;
 use crate::dataplane::DataplaneClient;
-use crate::executor::host::Runtimes;
 use crate::leader::reporter::Reporter;
 use crate::peers::Peers;
 

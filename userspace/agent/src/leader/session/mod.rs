@@ -20,6 +20,7 @@ use shoal_api::{
     UpdateTaskStatusRequest,
 };
 use shoal_loops::{Backoff, End};
+use shoal_runtime::host::Runtimes;
 use shoal_transport::Credentials;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -33,7 +34,6 @@ pub(crate) use self::heartbeat::RestartNotice;
 pub use self::placeholder::hold_session;
 use crate::data_path::DataPath;
 use crate::dataplane::DataplaneClient;
-use crate::executor::host::Runtimes;
 use crate::host::host_shutdown::HostShutdown;
 use crate::host::obstacle::Obstacles;
 use crate::leader::dial::connect_any;

@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::fs::File;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use shoal_api::{HeartbeatRequest, SessionRequest};
 use shoal_transport::Credentials;
 use tokio::time::{sleep, timeout};
@@ -29,7 +30,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// have ended, and its assignments are ignored.
 ///
 /// Does nothing if the last start failed after this call: a daemon in a crash loop is not ready.
-pub fn hold_session(config: &Config) -> impl Future<Output = ()> + use<> {
+pub fn hold_session(config: &Config) -> BoxFuture<'static, ()> {
     let request = SessionRequest {
         node_id: config.node_id.clone(),
         instance: config.instance.clone(),
@@ -40,11 +41,11 @@ pub fn hold_session(config: &Config) -> impl Future<Output = ()> + use<> {
     let managers = Managers::open(config.state_dir.join(MANAGERS), config.managers.clone());
     let (credentials, own) = (config.credentials.clone(), config.addr.clone());
     let is_first = File::create_new(marker).is_ok();
-    async move {
+    Box::pin(async move {
         if is_first && let Ok(managers) = managers {
             let _ = timeout(START_TIMEOUT, keep(&credentials, managers, &own, request)).await;
         }
-    }
+    })
 }
 
 /// * `own` - this node's address, which followers name until they have elected another leader. Its

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use shoal_agent::{Agent, Config, Runtime};
+use shoal_agent::{Agent, Config};
 use shoal_api::{
     Attachment, ContainerSpec, NodeDescription, NodeRole, Task, TaskSpec, TaskState, TaskStatus,
 };
 use shoal_images::Images;
+use shoal_runtime::Runtime;
 
 use super::driver::Memory;
 use super::pki;
@@ -194,7 +195,7 @@ pub fn alive(pid: u32) -> bool {
 
 /// What the task of that directory wrote.
 pub fn output_in(task_dir: &Path) -> String {
-    let mut reader = shoal_agent::logs::Reader::open(task_dir, None, 0).unwrap();
+    let mut reader = shoal_shim::logs::reader::Reader::open(task_dir, None, 0).unwrap();
     let mut text = String::new();
     loop {
         let records = reader.read().unwrap();

@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use nix::unistd::{Gid, chown};
-use shoal_agent::executor::api_socket::Socket;
 use shoal_engine_api::{Access, Enter, serve_tasks};
 use shoal_loops::supervise;
+use shoal_runtime::api_socket::Socket;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
