@@ -20,6 +20,7 @@ pub mod meter;
 pub mod names;
 pub mod outlier;
 pub mod plan;
+pub mod proc_net;
 pub mod ring;
 pub mod suspicion;
 

@@ -12,11 +12,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use shoal_api::{PortConfig, Protocol};
 use shoal_routing::NAME_SERVER;
+use shoal_routing::proc_net::{TCP_LISTEN, UDP_OPEN, local_end};
 use tokio::time::{Instant, sleep};
 
 /// How long a task may take until it listens on a published TCP port: servers in Java need a while.
@@ -34,11 +35,6 @@ const UNCHANGED_FOR: Duration = Duration::from_secs(3);
 const LATE_UNCHANGED_FOR: Duration = Duration::from_secs(30);
 /// Ports of the task that are named in place of the missing one.
 const NAMED: usize = 5;
-
-/// State of a TCP socket that listens, in `/proc/net/tcp`.
-const TCP_LISTEN: &str = "0A";
-/// State of a UDP socket without a peer.
-const UDP_OPEN: &str = "07";
 
 /// A published port on which nobody listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,30 +171,12 @@ fn read(pid: u32, table: &str) -> String {
 
 /// Local address and port of the sockets of a state in a table of `/proc/net`.
 fn sockets<'a>(table: &'a str, state: &'a str) -> impl Iterator<Item = (IpAddr, u32)> + 'a {
-    table.lines().skip(1).filter_map(move |line| {
-        let mut fields = line.split_whitespace().skip(1);
-        let (address, port) = fields.next()?.rsplit_once(':')?;
-        let is_in_state = fields.nth(1) == Some(state);
-        is_in_state.then_some((parse(address)?, u32::from_str_radix(port, 16).ok()?))
-    })
-}
-
-/// An address as the kernel prints it: words as they lie in memory.
-fn parse(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| u32::from_str_radix(hex.get(at * 8..at * 8 + 8)?, 16).ok();
-    if hex.len() == 8 {
-        return Some(Ipv4Addr::from(word(0)?.to_ne_bytes()).into());
-    }
-    let mut bytes = [0; 16];
-    for (at, bytes) in bytes.as_chunks_mut::<4>().0.iter_mut().enumerate() {
-        bytes.copy_from_slice(&word(at)?.to_ne_bytes());
-    }
-    Some(Ipv6Addr::from(bytes).to_canonical())
+    table.lines().filter_map(|line| local_end(line, state)).map(|(ip, port)| (ip, port.into()))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{Ipv4Addr, TcpListener};
 
     use tokio::time::timeout;
 
@@ -230,14 +208,6 @@ mod tests {
             sockets(TABLE, TCP_LISTEN).map(|(ip, port)| (ip.to_string(), port)).collect();
         assert_eq!(found, [("0.0.0.0".to_owned(), 80), ("127.0.0.1".to_owned(), 8081)]);
         assert_eq!(sockets("", TCP_LISTEN).count(), 0);
-        for (hex, address) in [
-            ("00000000000000000000000001000000", "::1"),
-            ("0000000000000000FFFF00000100007F", "127.0.0.1"),
-            ("000080FE00000000FF005450B6BD0BFE", "fe80::5054:ff:fe0b:bdb6"),
-        ] {
-            assert_eq!(parse(hex).unwrap().to_string(), address);
-        }
-        assert_eq!(parse("0100"), None);
     }
 
     #[tokio::test]

@@ -4,37 +4,25 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 
+use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::inet::{
+    ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags,
+};
+use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_LISTEN};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
 use shoal_routing::outlier::Queue;
 use shoal_shim::netns;
 
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-/// Flags of a request for one socket, and for all that match.
-const NLM_F_REQUEST: u16 = 1;
-const NLM_F_DUMP: u16 = 0x300;
-/// The state of a connection whose SYN has been answered, as a bit of `idiag_states`.
-const TCPF_SYN_RECV: u32 = 1 << 3;
-const TCP_LISTEN: u8 = 10;
-const TCPF_LISTEN: u32 = 1 << TCP_LISTEN;
-/// Bytes of `nlmsghdr`, and of that with `inet_diag_req_v2`.
-const HEADER: usize = 16;
-const REQUEST: u32 = 72;
-/// Offset of `idiag_state` in a response.
-const STATE_AT: usize = 17;
-/// Offset of `inet_diag_sockid` in a response.
-const ENDS_AT: usize = 20;
-/// Offset of `idiag_rqueue` in a response. `idiag_wqueue` follows it.
-const QUEUE_AT: usize = 72;
-/// Bytes that a dump sends at a time, at most.
+/// The most bytes that a dump sends at a time.
 const BATCH: usize = 32 << 10;
 
-/// A connection's two ports and addresses, as `inet_diag_sockid` begins.
-pub(crate) type Ends = [u8; 36];
+/// A socket's local and remote address.
+pub(crate) type Ends = (SocketAddr, SocketAddr);
 
 /// A netlink socket in a network namespace, which it keeps alive.
 #[derive(Debug)]
@@ -54,14 +42,8 @@ impl SockDiag {
     /// The queue of the socket that would get a connection to an address and port, if there is one.
     /// It costs one hash lookup.
     pub(crate) fn listener(&self, address: Ipv4Addr, port: u16) -> io::Result<Option<Queue>> {
-        let mut ends: Ends = [0; _];
-        ends[..2].copy_from_slice(&port.to_be_bytes());
-        ends[4..8].copy_from_slice(&address.octets());
-        Ok(self.find(libc::AF_INET, &ends)?.map(|(_, waiting, backlog)| Queue {
-            port,
-            waiting,
-            backlog,
-        }))
+        let found = self.find(((address, port).into(), (Ipv4Addr::UNSPECIFIED, 0).into()))?;
+        Ok(found.map(|it| Queue { port, waiting: it.recv_queue, backlog: it.send_queue }))
     }
 
     /// Whether a socket listens at `own`, and has no connection with `client`. IPv4 addresses are
@@ -71,108 +53,95 @@ impl SockDiag {
         own: (Ipv6Addr, u16),
         client: (Ipv6Addr, u16),
     ) -> io::Result<bool> {
-        let ports = [own.1, client.1].map(u16::to_be_bytes);
-        let ends = [ports.as_flattened(), &own.0.octets(), &client.0.octets()].concat();
-        let ends = ends.try_into().expect("two ports and two addresses");
-        Ok(self.find(libc::AF_INET6, &ends)?.is_some_and(|(state, ..)| state == TCP_LISTEN))
-    }
-
-    /// The state and the two queues of the socket that would get a segment between these ends.
-    fn find(&self, family: libc::c_int, ends: &Ends) -> io::Result<Option<(u8, u32, u32)>> {
-        self.request(NLM_F_REQUEST, family, u32::MAX, ends)?;
-        let mut response = [0; 256];
-        let length = recv(self.0.as_raw_fd(), &mut response, MsgFlags::empty())?;
-        let response = &response[..length];
-        match (is_socket(response), word(response, QUEUE_AT).zip(word(response, QUEUE_AT + 4))) {
-            (true, Some((read, write))) => Ok(Some((response[STATE_AT], read, write))),
-            _ => match errno(response) {
-                libc::ENOENT => Ok(None),
-                error => Err(io::Error::from_raw_os_error(error)),
-            },
-        }
+        Ok(self.find((own.into(), client.into()))?.is_some_and(|it| it.state == TCP_LISTEN))
     }
 
     /// The incoming connections whose handshake is incomplete. The kernel walks its whole table of
     /// connections for it, which takes milliseconds.
     pub(crate) fn half_open(&self) -> io::Result<BTreeSet<Ends>> {
-        Ok(self.dump(TCPF_SYN_RECV)?.into_iter().map(|(_, ends)| ends).collect())
+        let ends = |it: SocketId| {
+            let remote = (it.destination_address, it.destination_port);
+            ((it.source_address, it.source_port).into(), remote.into())
+        };
+        Ok(self.dump(&StateFlags::SYN_RECV)?.into_iter().map(ends).collect())
     }
 
     /// The ports and addresses of all listening sockets. The kernel walks only its table of those.
     pub(crate) fn listeners(&self) -> io::Result<BTreeSet<(u16, IpAddr)>> {
-        let local = |(family, [high, low, _, _, addresses @ ..]): (libc::c_int, Ends)| {
-            let address = match family {
-                libc::AF_INET => IpAddr::from(*addresses.first_chunk::<4>()?),
-                _ => IpAddr::from(*addresses.first_chunk::<16>()?).to_canonical(),
-            };
-            Some((u16::from_be_bytes([high, low]), address))
+        let local = |it: SocketId| (it.source_port, it.source_address.to_canonical());
+        Ok(self.dump(&StateFlags::LISTEN)?.into_iter().map(local).collect())
+    }
+
+    /// Looks up the socket that would get a segment between these ends.
+    fn find(&self, (local, remote): Ends) -> io::Result<Option<InetResponseHeader>> {
+        let id = SocketId {
+            source_address: local.ip(),
+            source_port: local.port(),
+            destination_address: remote.ip(),
+            destination_port: remote.port(),
+            interface_id: 0,
+            // This is `INET_DIAG_NOCOOKIE`.
+            cookie: [0xff; 8],
         };
-        Ok(self.dump(TCPF_LISTEN)?.into_iter().filter_map(local).collect())
-    }
-
-    /// All sockets in these states, each with its address family.
-    fn dump(&self, states: u32) -> io::Result<Vec<(libc::c_int, Ends)>> {
-        let (mut found, mut batch) = (Vec::new(), vec![0; BATCH]);
-        for family in [libc::AF_INET, libc::AF_INET6] {
-            self.request(NLM_F_REQUEST | NLM_F_DUMP, family, states, &[0; _])?;
-            // It ends with a message of another type: done, or an error for a missing family.
-            let mut is_done = false;
-            while !is_done {
-                let length = recv(self.0.as_raw_fd(), &mut batch, MsgFlags::empty())?;
-                for message in messages(&batch[..length]) {
-                    is_done |= !is_socket(message);
-                    // A kernel without `tcp_diag` must not look like a task without sockets.
-                    if is_done && family == libc::AF_INET && errno(message) > 0 {
-                        return Err(io::Error::from_raw_os_error(errno(message)));
-                    }
-                    let ends = message.get(ENDS_AT..).and_then(<[u8]>::first_chunk);
-                    found.extend(ends.filter(|_| !is_done).map(|ends| (family, *ends)));
-                }
-            }
+        self.request(NLM_F_REQUEST, StateFlags::all(), id)?;
+        let mut found = Vec::new();
+        match self.receive(&mut [0; 1024], &mut found) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            received => received.map(|_| found.pop()),
         }
-        Ok(found)
     }
 
-    fn request(&self, flags: u16, family: libc::c_int, states: u32, ends: &Ends) -> io::Result<()> {
-        let byte = |number: libc::c_int| u8::try_from(number).expect("a family or a protocol");
-        let mut request = Vec::new();
-        request.extend(REQUEST.to_ne_bytes());
-        request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
-        request.extend(flags.to_ne_bytes());
-        // Sequence number and sender.
-        request.extend([0; 8]);
-        // No extensions.
-        request.extend([byte(family), byte(libc::IPPROTO_TCP), 0, 0]);
-        request.extend(states.to_ne_bytes());
-        request.extend(ends);
-        // Any interface; then `INET_DIAG_NOCOOKIE`.
-        request.extend([0; 4]);
-        request.extend([0xff; 8]);
-        send(self.0.as_raw_fd(), &request, MsgFlags::empty())?;
+    /// Lists all sockets in these states.
+    fn dump(&self, states: &StateFlags) -> io::Result<Vec<SocketId>> {
+        let (mut found, mut batch) = (Vec::new(), vec![0; BATCH]);
+        let mut dump_family = |any| {
+            self.request(NLM_F_REQUEST | NLM_F_DUMP, states.clone(), any)?;
+            while self.receive(&mut batch, &mut found)? {}
+            io::Result::Ok(())
+        };
+        // A kernel without `tcp_diag` must not look like a task without sockets.
+        dump_family(SocketId::new_v4())?;
+        match dump_family(SocketId::new_v6()) {
+            // The kernel has no IPv6.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            dumped => dumped?,
+        }
+        Ok(found.into_iter().map(|socket| socket.socket_id).collect())
+    }
+
+    fn request(&self, flags: u16, states: StateFlags, socket_id: SocketId) -> io::Result<()> {
+        let family = if socket_id.source_address.is_ipv4() { AF_INET } else { AF_INET6 };
+        let (protocol, extensions) = (IPPROTO_TCP, ExtensionFlags::empty());
+        let request = InetRequest { family, protocol, extensions, states, socket_id };
+        let mut message = NetlinkMessage::from(SockDiagMessage::InetRequest(request));
+        message.header.flags = flags;
+        message.finalize();
+        let mut bytes = vec![0; message.buffer_len()];
+        message.serialize(&mut bytes);
+        send(self.0.as_raw_fd(), &bytes, MsgFlags::empty())?;
         Ok(())
     }
-}
 
-/// The netlink messages of a datagram, each with its header.
-fn messages(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let length = (word(rest, 0)? as usize).max(HEADER).next_multiple_of(4);
-        let message;
-        (message, rest) = rest.split_at(length.min(rest.len()));
-        Some(message)
-    })
-}
-
-fn is_socket(message: &[u8]) -> bool {
-    message.get(4..6) == Some(&SOCK_DIAG_BY_FAMILY.to_ne_bytes())
-}
-
-fn errno(message: &[u8]) -> i32 {
-    word(message, HEADER).map_or(libc::EPROTO, |error| -error.cast_signed())
-}
-
-fn word(message: &[u8], at: usize) -> Option<u32> {
-    message.get(at..)?.first_chunk().copied().map(u32::from_ne_bytes)
+    /// Adds the sockets of one datagram to `found`. Returns whether a dump has more.
+    fn receive(&self, buffer: &mut [u8], found: &mut Vec<InetResponseHeader>) -> io::Result<bool> {
+        let length = recv(self.0.as_raw_fd(), buffer, MsgFlags::empty())?;
+        let mut rest = &buffer[..length];
+        while !rest.is_empty() {
+            let message = NetlinkMessage::deserialize(rest).map_err(io::Error::other)?;
+            match message.payload {
+                NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(socket)) => {
+                    found.push(socket.header);
+                }
+                NetlinkPayload::Error(error) => return Err(error.to_io()),
+                NetlinkPayload::Done(done) if done.code < 0 => {
+                    return Err(io::Error::from_raw_os_error(-done.code));
+                }
+                _ => return Ok(false),
+            }
+            rest = rest.get((message.header.length as usize).next_multiple_of(4)..).unwrap_or(&[]);
+        }
+        Ok(true)
+    }
 }
 
 #[cfg(test)]
@@ -236,7 +205,7 @@ mod tests {
             let port = server.local_addr().unwrap().port();
             let count = || {
                 let all = socket.half_open().unwrap();
-                all.iter().filter(|ends| ends.starts_with(&port.to_be_bytes())).count()
+                all.iter().filter(|(local, _)| local.port() == port).count()
             };
             let mut clients = [(); 2].map(|()| TcpStream::connect((to, port)).unwrap());
             assert_eq!(count(), 2, "{to} at {any}");

@@ -22,14 +22,10 @@ use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, BoundKey, Frontend, LEFT_TO_HOST};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
+use shoal_routing::proc_net::{TCP_LISTEN, UDP_OPEN, local_end};
 use tracing::{info, warn};
 
 use crate::host::saved_listeners::{Listener, SavedListeners};
-
-/// State of a TCP socket that listens, in `/proc/net/tcp`.
-const LISTENS: &str = "0A";
-/// State of a UDP socket without a peer.
-const TAKES_ALL: &str = "07";
 
 /// Addresses on which a port is bound: a node may have hundreds, and services as many ports.
 const RESERVED_MAX: usize = 4;
@@ -282,10 +278,10 @@ fn listening(listeners: &[Listener], serving: &BTreeMap<IpAddr, u32>) -> BTreeSe
 /// The sockets of this network namespace that take new clients.
 pub(crate) fn servers() -> Vec<Listener> {
     let tables = [
-        ("tcp", Protocol::Tcp, LISTENS),
-        ("tcp6", Protocol::Tcp, LISTENS),
-        ("udp", Protocol::Udp, TAKES_ALL),
-        ("udp6", Protocol::Udp, TAKES_ALL),
+        ("tcp", Protocol::Tcp, TCP_LISTEN),
+        ("tcp6", Protocol::Tcp, TCP_LISTEN),
+        ("udp", Protocol::Udp, UDP_OPEN),
+        ("udp6", Protocol::Udp, UDP_OPEN),
     ];
     let mut found = Vec::new();
     for (table, protocol, state) in tables {
@@ -300,25 +296,6 @@ pub(crate) fn servers() -> Vec<Listener> {
         }
     }
     found
-}
-
-/// Address and port of a socket in this state.
-fn local_end(line: &str, state: &str) -> Option<(IpAddr, u16)> {
-    let mut fields = line.split_whitespace().skip(1);
-    let (address, port) = fields.next()?.rsplit_once(':')?;
-    let end = (address_of(address)?, u16::from_str_radix(port, 16).ok()?);
-    (fields.nth(1) == Some(state)).then_some(end)
-}
-
-/// Words of 32 bits in hex, each as it lies in memory.
-fn address_of(hex: &str) -> Option<IpAddr> {
-    let word = |at: usize| u32::from_str_radix(hex.get(at..at + 8)?, 16).ok().map(u32::to_ne_bytes);
-    if hex.len() == 8 {
-        return Some(Ipv4Addr::from(word(0)?).into());
-    }
-    let words = [word(0)?, word(8)?, word(16)?, word(24)?].concat();
-    let bytes: [u8; 16] = words.try_into().ok()?;
-    Some(Ipv6Addr::from(bytes).to_canonical())
 }
 
 /// A frontend's port.
@@ -338,21 +315,6 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-
-    #[test]
-    fn a_listener_is_told_by_its_state() {
-        let check = |local: &str, state: &str, expected: Option<(&str, u16)>| {
-            let line = format!("  0: {local} 00000000:0000 {state} 0:0");
-            let expected = expected.map(|(address, port)| (address.parse().unwrap(), port));
-            assert_eq!(local_end(&line, LISTENS), expected, "{local} {state}");
-        };
-        check("00000000:0016", LISTENS, Some(("0.0.0.0", 22)));
-        check("3500007F:0035", LISTENS, Some(("127.0.0.53", 53)));
-        check("00000000:0016", "01", None);
-        check("00000000000000000000000000000000:1F90", LISTENS, Some(("::", 8080)));
-        check("000088FD000000000000000001000000:1F90", LISTENS, Some(("fd88::1", 8080)));
-        check("nonsense", LISTENS, None);
-    }
 
     #[test]
     fn a_port_of_the_hosts_is_left_to_it_until_it_has_been_free_for_a_while() {
