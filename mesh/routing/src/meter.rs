@@ -1,7 +1,7 @@
 //! The interface by which the agent reads what one node's data plane counts.
 //!
-//! Unlike [`DataplaneDriver`](crate::DataplaneDriver) it may be used from any thread, so that neither a scrape nor a
-//! flow log holds up a plan.
+//! Unlike [`DataplaneDriver`](crate::DataplaneDriver) it may be used from any thread, so that
+//! neither a scrape nor a flow log holds up a plan.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;

@@ -38,8 +38,8 @@ pub struct Config {
     pub cgroup_root: Option<PathBuf>,
     /// What tasks run from.
     pub images: Images,
-    /// Binary with the subcommands of [`shoal_shim::main`] and [`shoal_dns::name_server::main`]; in the
-    /// daemon it is [`shoal_shim::own_program`].
+    /// Binary with the subcommands of [`shoal_shim::main`] and [`shoal_dns::name_server::main`]; in
+    /// the daemon it is [`shoal_shim::own_program`].
     pub shim_exe: PathBuf,
     /// How new tasks run. Those that are there go on as they began.
     pub runtime: Runtime,

@@ -9,8 +9,8 @@ use futures::future::BoxFuture;
 use shoal_api::{Task, TaskState, TaskStatus};
 use shoal_dns::name_server;
 use shoal_images::{Images, remove_tree};
-use shoal_runtime::docker::{self, Docker, attached};
-use shoal_runtime::native::{self, Native};
+use shoal_runtime::docker::attached;
+use shoal_runtime::native;
 use shoal_runtime::observations::now_ns;
 use shoal_runtime::task_files::TaskFiles;
 use shoal_runtime::{Controller, Executor, ExecutorError, KILL_TIMEOUT, RunState};
@@ -84,7 +84,7 @@ async fn end_each<F: Future<Output = Result<(), ExecutorError>> + Send + 'static
     let tasks_dir = state_dir.join(TASKS);
     let error = |source| StartError { path: tasks_dir.clone(), source };
     if tasks_dir.is_dir() {
-        let native = Native::new(native::Options {
+        let options = native::Options {
             tasks_dir: tasks_dir.clone(),
             state_dir: state_dir.to_owned(),
             shim_exe: PathBuf::new(),
@@ -92,24 +92,8 @@ async fn end_each<F: Future<Output = Result<(), ExecutorError>> + Send + 'static
             images,
             node_id: String::new(),
             node_name: String::new(),
-        });
-        let docker = Docker::new(docker::Options {
-            socket: docker_socket,
-            tasks_dir: tasks_dir.clone(),
-            state_dir: state_dir.to_owned(),
-            shim_exe: PathBuf::new(),
-            cluster_id: String::new(),
-            node_id: String::new(),
-            node_name: String::new(),
-            prefer_local: false,
-        });
-        let executor = Mixed {
-            native,
-            docker,
-            tasks_dir: tasks_dir.clone(),
-            state_dir: state_dir.to_owned(),
-            runtime: Runtime::Native,
         };
+        let executor = Mixed::new(options, Runtime::Native, docker_socket, String::new(), false);
         let mut stopping = JoinSet::new();
         let files = TaskFiles::open(tasks_dir.clone()).map_err(error)?;
         for (task, status) in files.load().map_err(error)? {

@@ -41,9 +41,8 @@ use shoal_runtime::Executor;
 use shoal_runtime::Mixed;
 use shoal_runtime::Runtime;
 use shoal_runtime::docker::attached::AttachedContainers;
-use shoal_runtime::docker::{self, Docker};
 use shoal_runtime::host::Runtimes;
-use shoal_runtime::native::{self, Native};
+use shoal_runtime::native;
 use shoal_runtime::observations::Observations;
 use shoal_runtime::task_files::{TaskFiles, make_private};
 use tokio::sync::{oneshot, watch};
@@ -156,34 +155,23 @@ impl Agent {
         config.state_dir = config.state_dir.canonicalize().map_err(error)?;
         // Most starts have none.
         let _ = std::fs::remove_file(config.state_dir.join(STARTING));
-        let tasks_dir = config.state_dir.join(TASKS);
-        let mut docker = Docker::new(docker::Options {
-            socket: config.docker_socket.clone(),
-            tasks_dir: tasks_dir.clone(),
-            state_dir: config.state_dir.clone(),
-            shim_exe: config.shim_exe.clone(),
-            cluster_id: config.credentials.identity().cluster_id,
-            node_id: config.node_id.clone(),
-            node_name: config.description.hostname.clone(),
-            prefer_local: config.prefer_local_images,
-        });
-        if config.runtime == Runtime::Docker {
-            docker.sweep();
-        }
-        let native = Native::new(native::Options {
-            tasks_dir: tasks_dir.clone(),
+        let options = native::Options {
+            tasks_dir: config.state_dir.join(TASKS),
             state_dir: config.state_dir.clone(),
             shim_exe: config.shim_exe.clone(),
             cgroup_root: config.cgroup_root.clone(),
             images: config.images.clone(),
             node_id: config.node_id.clone(),
             node_name: config.description.hostname.clone(),
-        });
-        let (state_dir, runtime) = (config.state_dir.clone(), config.runtime);
-        let executor = Arc::new(Mixed { native, docker, tasks_dir, state_dir, runtime });
+        };
+        let (socket, prefer_local) = (config.docker_socket.clone(), config.prefer_local_images);
+        let cluster_id = config.credentials.identity().cluster_id;
+        let executor =
+            Arc::new(Mixed::new(options, config.runtime, socket, cluster_id, prefer_local));
         let credentials = config.credentials.clone();
         let mut agent = Self::start_with(config, driver, executor.clone())?;
-        let (names, managers) = (agent.handle.dataplane.names(), agent.handle.managers.clone());
+        let (names, managers) =
+            (agent.handle.dataplane.names.clone(), agent.handle.managers.clone());
         let attached =
             AttachedContainers::start(&executor.docker, names, credentials, DIAL, managers);
         agent.handle.attached_containers = Some(attached);
@@ -226,18 +214,18 @@ impl Agent {
         };
         let dataplane = DataplaneClient::start(driver, setup);
         let wiring = Wiring {
-            routes: dataplane.routes(),
+            routes: dataplane.routes.clone(),
             conditions: conditions.subscribe(),
             alone_since: notifications.alone_since.subscribe(),
             local_view,
             wireguard: handles.wireguard,
             ipsec: ipsec.clone(),
             watchdog: handles.watchdog,
-            health: dataplane.health_changes(),
-            held: dataplane.held(),
+            health: dataplane.health.clone(),
+            held: dataplane.held.clone(),
         };
         let peers = Peers::watch(own, handles.probe_responses, wiring);
-        let (reporter, observations) = (Reporter::default(), Observations::default());
+        let observations = Observations::default();
         let (ledger, name) = (config.state_dir.join(LEDGER), &config.description.hostname);
         let sampler = Sampler::new(measured.clone(), dataplane.clone(), ledger, name);
         let publisher = Publisher {
@@ -263,25 +251,24 @@ impl Agent {
         let runtimes =
             Runtimes::open(&config.state_dir, config.runtime, config.docker_socket.clone(), None);
         let engine = (config.runtime == Runtime::Docker).then_some(config.docker_socket);
-        let obstacles = Arc::new(Obstacles::watch(config.state_dir.clone(), engine));
         let cgroup = config.cgroup_root.map(|root| root.join(native::SHIMS));
         let options = name_server::Options { program: config.shim_exe, cgroup };
         let mut worker = Worker::new(TaskContext {
             secrets: Secrets::new(node.clone()),
             node,
             executor,
-            runtimes: runtimes.clone(),
+            runtimes,
             dataplane: dataplane.clone(),
-            name_server: NameServer::start(options, tasks.clone(), dataplane.names()),
+            name_server: NameServer::start(options, tasks.clone(), dataplane.names.clone()),
             peers: Some(peers.clone()),
             files,
-            reporter: reporter.clone(),
+            reporter: Reporter::default(),
             conditions,
             observations,
             measured,
             volumes: Volumes::default(),
             eviction: DiskMonitor::watch(config.state_dir.clone()),
-            obstacles: Arc::clone(&obstacles),
+            obstacles: Arc::new(Obstacles::watch(config.state_dir.clone(), engine)),
             shutdown: ShutdownSignal::default(),
         });
         worker.adopt().map_err(error(&tasks))?;
@@ -305,13 +292,9 @@ impl Agent {
             worker,
             publisher,
             reverse_tunnel,
-            dataplane: dataplane.clone(),
-            reporter,
             sampler: sampler.clone(),
             data_path,
-            obstacles,
             volumes: config.volumes,
-            runtimes,
             peers: peers.clone(),
             restart_notice: restart_notice.clone(),
         };

@@ -217,7 +217,7 @@ mod tests {
             node: <_>::default(),
             executor: Arc::new(executor),
             runtimes: Runtimes::open(dir, <_>::default(), <_>::default(), None),
-            name_server: NameServer::start(<_>::default(), dir.to_owned(), dataplane.names()),
+            name_server: NameServer::start(<_>::default(), dir.to_owned(), dataplane.names.clone()),
             dataplane,
             peers: None,
             files: TaskFiles::open(dir.to_owned()).unwrap(),

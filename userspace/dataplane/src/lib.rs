@@ -1,9 +1,9 @@
 //! Makes one node's kernel equal to a plan.
 //!
 //! [`Dataplane::load`] puts programs and maps into the kernel, pins them and attaches the programs;
-//! [`shoal_routing::DataplaneDriver`] writes plans and connects tasks; a task in the background keeps next
-//! hops fresh and follows the host's interfaces. What is pinned forwards on without this process,
-//! and the next one takes it over: only [`unload`] ends forwarding.
+//! [`shoal_routing::DataplaneDriver`] writes plans and connects tasks; a task in the background
+//! keeps next hops fresh and follows the host's interfaces. What is pinned forwards on without this
+//! process, and the next one takes it over: only [`unload`] ends forwarding.
 //!
 //! Which backends and ports there are is decided above, what happens to a packet below.
 

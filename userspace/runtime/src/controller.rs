@@ -4,6 +4,7 @@
 //! shut down or terminated, and removed. The task's loop in the agent decides when;
 //! a [`Controller`] does it and remembers nothing that a restarted daemon could not find again.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -15,8 +16,6 @@ use futures::Stream;
 use prost::bytes::Bytes;
 use shoal_api::{HealthConfig, LogOptions, Task};
 use shoal_shim::logs::record::Record;
-
-use crate::stranded::Stranded;
 
 /// How long a task may take to be gone once it is killed: a node must be able to leave although one
 /// cannot be.
@@ -88,6 +87,24 @@ impl fmt::Debug for MemoryFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MemoryFile").field("path", &self.path).finish_non_exhaustive()
     }
+}
+
+/// An ended task's anonymous volume whose files belong in another of its mounts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stranded {
+    /// The directory of its files.
+    pub files: PathBuf,
+    /// The source of the mount that it covered, as the service names it.
+    pub source: String,
+    /// That mount's directory on this host; `None` if only a Docker Engine can mount it.
+    pub root: Option<PathBuf>,
+    /// The options of the driver `local` by which `root` has yet to be mounted.
+    pub options: BTreeMap<String, String>,
+    /// The place of the files below `root`.
+    pub path: PathBuf,
+    /// Others than the service's tasks on this node may have written to the mount, so that files
+    /// which are at `path` stay there.
+    pub is_shared: bool,
 }
 
 /// Makes controllers.

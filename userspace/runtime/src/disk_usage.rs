@@ -1,6 +1,7 @@
 //! How much of a disk some directories take, and how much room is left on it.
 
 use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -57,10 +58,22 @@ pub fn below(
 }
 
 /// Bytes that can be written to a directory's disk, with a margin before it comes under pressure.
-pub(crate) fn room_bytes(directory: &Path) -> std::io::Result<u64> {
+pub(crate) fn room_bytes(directory: &Path) -> io::Result<u64> {
     let disk = statvfs(directory)?;
     let threshold = (disk.f_blocks * disk.f_frsize / THRESHOLD_DIVISOR).min(THRESHOLD_MAX.bytes);
     Ok((disk.f_bavail * disk.f_frsize).saturating_sub(2 * threshold))
+}
+
+/// Whether nothing is at a path, or an empty directory.
+///
+/// # Errors
+/// The path cannot be examined.
+pub fn is_vacant(path: &Path) -> io::Result<bool> {
+    match fs::symlink_metadata(path) {
+        Ok(found) => Ok(found.is_dir() && fs::read_dir(path)?.next().is_none()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Runs a node's tasks, with the daemon's own means or as containers of a Docker Engine.
 //!
 //! An [`Executor`] makes a [`Controller`] for each task. The agent decides when a task is prepared,
-//! started or stopped. [`host::Runtimes`] serves what needs no task, such as volumes. Whoever embeds
-//! this crate must route the subcommand `shim` to [`shoal_shim::main`], before any thread starts.
+//! started or stopped. [`host::Runtimes`] serves what needs no task, such as volumes. Whoever
+//! embeds this crate must route the subcommand `shim` to [`shoal_shim::main`], before any thread
+//! starts.
 
 pub mod api_socket;
 mod container;
@@ -25,6 +26,6 @@ pub mod task_files;
 
 pub use controller::{
     Controller, Executor, ExecutorError, Exit, KILL_TIMEOUT, Logs, MemoryFile, Ran, RunState,
-    Runner,
+    Runner, Stranded,
 };
 pub use mixed::{Mixed, Runtime};

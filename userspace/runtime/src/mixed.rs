@@ -11,9 +11,9 @@ use futures::StreamExt as _;
 use shoal_api::{ExpectedCopy, LogOptions, Task};
 use shoal_shim::protocol::CONFIG;
 
-use crate::docker::Docker;
+use crate::docker::{self, Docker};
 use crate::native::volumes::Store;
-use crate::native::{Native, spec::is_directory};
+use crate::native::{self, Native, is_directory};
 use crate::task_files::TASKS;
 use crate::{Controller, Executor, Logs};
 
@@ -33,19 +33,42 @@ pub enum Runtime {
 /// The executor of a node's daemon.
 #[derive(Debug)]
 pub struct Mixed {
-    /// Runs tasks with shims.
-    pub native: Native,
-    /// Runs tasks as containers.
+    native: Native,
+    /// Attached containers need it whatever the node's runtime is.
     pub docker: Docker,
-    /// Directory that holds one directory per task.
-    pub tasks_dir: PathBuf,
-    /// The daemon's state directory.
-    pub state_dir: PathBuf,
-    /// The runtime of new tasks.
-    pub runtime: Runtime,
+    tasks_dir: PathBuf,
+    state_dir: PathBuf,
+    runtime: Runtime,
 }
 
 impl Mixed {
+    /// Runs new tasks with `runtime`. The last three arguments are those of [`docker::Options`].
+    #[must_use]
+    pub fn new(
+        options: native::Options,
+        runtime: Runtime,
+        socket: PathBuf,
+        cluster_id: String,
+        prefer_local: bool,
+    ) -> Self {
+        let native::Options { tasks_dir, state_dir, shim_exe, node_id, node_name, .. } =
+            options.clone();
+        let mut docker = Docker::new(docker::Options {
+            socket,
+            tasks_dir: tasks_dir.clone(),
+            state_dir: state_dir.clone(),
+            shim_exe,
+            cluster_id,
+            node_id,
+            node_name,
+            prefer_local,
+        });
+        if runtime == Runtime::Docker {
+            docker.sweep();
+        }
+        Self { native: Native::new(options), docker, tasks_dir, state_dir, runtime }
+    }
+
     /// * `runtime` - what runs it if it did not begin yet.
     fn executor_of(&self, task_id: &str, runtime: Runtime) -> &dyn Executor {
         match runtime_of(&self.tasks_dir.join(task_id)).unwrap_or(runtime) {

@@ -4,7 +4,6 @@
 //! volume, where their successors have none. The files take their place by one rename, and nothing
 //! is overwritten, so a move that was interrupted is simply repeated.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, ErrorKind};
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -15,31 +14,14 @@ use rustix::io::Errno;
 use shoal_images::volume::{Labels, Survey, pack, unpack};
 use shoal_images::{open_inside, remove_tree};
 
-use crate::disk_usage::room_bytes;
+use crate::Stranded;
+use crate::disk_usage::{is_vacant, room_bytes};
 use crate::native::volumes::with_mounted;
 
 /// Start of the name under which the files are kept that the anonymous volume had covered.
 const COVERED: &str = ".shoal-covered-";
 /// Start of the name of an unfinished copy.
 const COPYING: &str = ".shoal-moving-";
-
-/// An ended task's anonymous volume whose files belong in another of its mounts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stranded {
-    /// The directory of its files.
-    pub files: PathBuf,
-    /// The source of the mount that it covered, as the service names it.
-    pub source: String,
-    /// That mount's directory on this host; `None` if only a Docker Engine can mount it.
-    pub root: Option<PathBuf>,
-    /// The options of the driver `local` by which `root` has yet to be mounted.
-    pub options: BTreeMap<String, String>,
-    /// The place of the files below `root`.
-    pub path: PathBuf,
-    /// Others than the service's tasks on this node may have written to the mount, so that files
-    /// which are at `path` stay there.
-    pub is_shared: bool,
-}
 
 /// What has become of the files.
 #[derive(Debug, PartialEq, Eq)]
@@ -133,20 +115,10 @@ fn path_of(directory: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}/.", directory.as_raw_fd()).into()
 }
 
-/// Whether nothing is at a path, or an empty directory.
-///
-/// # Errors
-/// The path cannot be examined.
-pub fn is_vacant(path: &Path) -> io::Result<bool> {
-    match fs::symlink_metadata(path) {
-        Ok(found) => Ok(found.is_dir() && fs::read_dir(path)?.next().is_none()),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(error),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
     use tempfile::TempDir;

@@ -1,6 +1,6 @@
 //! What a task may do with the Engine API, by the label `shoal.api` and by its mounts.
 //!
-//! The nodes choose the sockets; see `executor/api_socket.rs` in the crate `agent`.
+//! The nodes choose the sockets; see `userspace/runtime/src/api_socket.rs`.
 
 use std::collections::BTreeMap;
 

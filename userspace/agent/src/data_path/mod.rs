@@ -105,7 +105,7 @@ impl PathStatus {
             let addr = SocketAddr::new(*address, self.port).to_string();
             (state != WayState::Open).then(|| Way { addr, state: state.into() })
         };
-        self.dataplane.nodes().borrow().keys().filter_map(way).collect()
+        self.dataplane.nodes.borrow().keys().filter_map(way).collect()
     }
 
     /// Exchanges TCP data with the nodes that respond to probes. Encryption hides the tunnel from
@@ -114,7 +114,7 @@ impl PathStatus {
         Box::pin(async move {
             /// The tunnel's headers over IPv6, and those of the inner packet.
             const HEADERS: usize = 70 + 40;
-            let routes = Arc::clone(&self.dataplane.routes().borrow());
+            let routes = Arc::clone(&self.dataplane.routes.borrow());
             let mss = mtu(&self.dataplane).saturating_sub(HEADERS).clamp(536, 16_000);
             let (own, mss) = (routes.own, u32::try_from(mss).expect("it is clamped"));
             let mut response = CheckTunnelResponse::default();
@@ -143,7 +143,7 @@ impl PathStatus {
 
 /// The MTU of the data path's interface; 0 until it is known.
 fn mtu(dataplane: &DataplaneClient) -> usize {
-    dataplane.report().borrow().mtu().unwrap_or(0) as usize
+    dataplane.report.borrow().mtu().unwrap_or(0) as usize
 }
 
 /// Looks until it is dropped.
@@ -170,13 +170,13 @@ impl DataPath {
             None => {}
             Some((own, Ok(socket))) => {
                 tell.send_modify(|paths| paths.answers = true);
-                let echoes = transfer::serve(dataplane.routes());
+                let echoes = transfer::serve(dataplane.routes.clone());
                 let prober = Prober {
                     socket,
                     ipsec,
                     others,
                     own,
-                    nodes: dataplane.nodes(),
+                    nodes: dataplane.nodes.clone(),
                     dataplane,
                     tell: tell.clone(),
                     peers: BTreeMap::new(),
@@ -326,7 +326,7 @@ impl Prober {
 
     /// It takes a third node's address.
     fn tries_foreign(&self) -> bool {
-        self.dataplane.wants_probe() && self.peers.len() > 1
+        self.dataplane.wants_probe && self.peers.len() > 1
     }
 
     /// Lets replies go straight while every node that is heard hears foreign addresses. One miss

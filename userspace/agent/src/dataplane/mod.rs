@@ -49,15 +49,23 @@ const QUEUE: usize = 64;
 #[derive(Clone, Debug)]
 pub struct DataplaneClient {
     commands: mpsc::Sender<Command>,
-    held: watch::Receiver<u64>,
-    names: watch::Receiver<Names>,
-    nodes: watch::Receiver<Nodes>,
-    report: watch::Receiver<KernelReport>,
-    routes: watch::Receiver<Arc<Routes>>,
-    health: watch::Receiver<Health>,
-    task_paths: watch::Receiver<Option<TaskPaths>>,
+    /// The Raft index of the applied plan.
+    pub(crate) held: watch::Receiver<u64>,
+    /// The names on the networks, as of the applied plan.
+    pub(crate) names: watch::Receiver<Names>,
+    /// The other nodes that may be reached without encryption, as of the applied plan.
+    pub(crate) nodes: watch::Receiver<Nodes>,
+    /// The report for the managers.
+    pub(crate) report: watch::Receiver<KernelReport>,
+    /// The routes of the applied plan, as far as probes need them.
+    pub(crate) routes: watch::Receiver<Arc<Routes>>,
+    /// How this node responds to health checks.
+    pub(crate) health: watch::Receiver<Health>,
+    /// It changes when running tasks must be attached again, for another MTU.
+    pub(crate) task_paths: watch::Receiver<Option<TaskPaths>>,
     wireguard: Option<Arc<dyn Wireguard>>,
-    wants_probe: bool,
+    /// See [`DataplaneDriver::wants_probe`].
+    pub(crate) wants_probe: bool,
 }
 
 impl DataplaneClient {
@@ -79,16 +87,6 @@ impl DataplaneClient {
         };
         tokio::spawn(supervise("kernel", Owner::new(driver, setup, outputs).run(inbox)));
         dataplane
-    }
-
-    /// The routes of the plan that the kernel holds, as far as probes need them.
-    pub(crate) fn routes(&self) -> watch::Receiver<Arc<Routes>> {
-        self.routes.clone()
-    }
-
-    /// Changes when running tasks must be attached again, for another MTU.
-    pub(crate) fn task_paths(&self) -> watch::Receiver<Option<TaskPaths>> {
-        self.task_paths.clone()
     }
 
     /// How this node's WireGuard and its peers are. `None` while nothing is encrypted.
@@ -129,40 +127,10 @@ impl DataplaneClient {
         *self.health.borrow()
     }
 
-    /// Changes of [`health`](Self::health).
-    pub(crate) fn health_changes(&self) -> watch::Receiver<Health> {
-        self.health.clone()
-    }
-
     /// Raft index of the plan that the kernel holds; 0 before the first one.
     #[must_use]
     pub fn held_index(&self) -> u64 {
         *self.held.borrow()
-    }
-
-    /// Changes of [`held_index`](Self::held_index).
-    pub(crate) fn held(&self) -> watch::Receiver<u64> {
-        self.held.clone()
-    }
-
-    /// What names mean on the networks, as of the plan that the kernel holds.
-    pub(crate) fn names(&self) -> watch::Receiver<Names> {
-        self.names.clone()
-    }
-
-    /// The other nodes that may be reached in the clear, as of the plan that the kernel holds.
-    pub(crate) fn nodes(&self) -> watch::Receiver<Nodes> {
-        self.nodes.clone()
-    }
-
-    /// How the kernel is, for the managers.
-    pub(crate) fn report(&self) -> watch::Receiver<KernelReport> {
-        self.report.clone()
-    }
-
-    /// See [`DataplaneDriver::wants_probe`].
-    pub(crate) fn wants_probe(&self) -> bool {
-        self.wants_probe
     }
 
     /// See [`DataplaneDriver::probed`].

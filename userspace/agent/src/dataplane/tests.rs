@@ -113,6 +113,6 @@ async fn a_kernel_that_holds_a_plan_is_repaired_in_turn_and_not_before() {
     dataplane.assign(Arc::new(Assignments::default())).await.unwrap();
     seen.wait_for(|asked| *asked == 3).await.unwrap();
     assert!(start.elapsed() >= every * 3, "{:?}", start.elapsed());
-    let mut report = dataplane.report();
+    let mut report = dataplane.report.clone();
     report.wait_for(|report| report.repairs >= 3).await.expect("repairs are told");
 }

@@ -60,7 +60,7 @@ impl TaskLoop {
             0,
             Findings { is_unchecked, ..Findings::recall(&self.status) },
         );
-        let (measured, routes) = (&self.context.measured, self.context.dataplane.routes());
+        let (measured, routes) = (&self.context.measured, self.context.dataplane.routes.clone());
         monitors.start_external(&self.task, server, self.context.peers.as_ref(), measured, routes);
         let (mut desired, mut backoff) = (self.desired.clone(), Backoff::new(RETRY.0, RETRY.1));
         loop {

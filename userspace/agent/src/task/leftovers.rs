@@ -7,9 +7,10 @@
 use std::time::Duration;
 
 use shoal_api::{Task, TaskState, TaskStatus};
-use shoal_runtime::ExecutorError;
-use shoal_runtime::stranded::{Outcome, Stranded, is_vacant};
+use shoal_runtime::disk_usage::is_vacant;
+use shoal_runtime::stranded::Outcome;
 use shoal_runtime::task_files::created_at_ns;
+use shoal_runtime::{ExecutorError, Stranded};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 

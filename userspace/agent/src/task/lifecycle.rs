@@ -41,7 +41,7 @@ pub(crate) async fn supervise(
             status: status.clone(),
             desired: desired.clone(),
             controller: context.executor.controller(&task),
-            paths: context.dataplane.task_paths(),
+            paths: context.dataplane.task_paths.clone(),
             registration: None,
             volume_guard: None,
             had_ended: status.state().is_terminal(),

@@ -110,7 +110,8 @@ impl TaskLoop {
             if monitors.needs_netns()
                 && let Ok(netns) = self.controller.netns().await
             {
-                let (measured, routes) = (&self.context.measured, self.context.dataplane.routes());
+                let (measured, routes) =
+                    (&self.context.measured, self.context.dataplane.routes.clone());
                 monitors.start(&self.task, netns, self.context.peers.as_ref(), measured, routes);
             }
             tokio::select! {

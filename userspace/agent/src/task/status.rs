@@ -52,7 +52,7 @@ impl End {
 }
 
 impl TaskLoop {
-    /// Passes findings on to the rings and the managers. The task counts as running once it has been ready.
+    /// Tells the rings and the managers. The task counts as running once it has been ready.
     pub(super) fn report_findings(&mut self, findings: &Findings) {
         self.context.conditions.observe(&self.task.id, findings.condition());
         if let Err(error) = self.context.files.put_opened_ports(&self.task.id, &findings.opened) {

@@ -87,7 +87,7 @@ impl TaskAccess {
     /// The overlay networks that these tasks are on, unless they have ended.
     #[must_use]
     pub fn networks(&self, tasks: &[Task]) -> Vec<Network> {
-        let names = self.dataplane.names().borrow().clone();
+        let names = self.dataplane.names.borrow().clone();
         let attached = tasks.iter().filter(|task| !task.state().is_terminal());
         let by_id: BTreeMap<&str, &Attachment> =
             attached.flat_map(|task| &task.attachments).map(|it| (&*it.network_id, it)).collect();

@@ -98,7 +98,7 @@ impl Sampler {
         let (ingress, other_ingress, occupancy, reported, read_cost) = Default::default();
         let ledger = Ledger::new(ledger);
         let state = State { ledger, ingress, other_ingress, occupancy, reported, read_cost };
-        let flow_log = FlowLog::new(tasks.clone(), dataplane.routes(), node_name);
+        let flow_log = FlowLog::new(tasks.clone(), dataplane.routes.clone(), node_name);
         Self { tasks, dataplane, state: Arc::new(Mutex::new(state)), flow_log }
     }
 

@@ -25,8 +25,7 @@ use super::{CONTAINER, Docker, Node, image, image_volumes, spec};
 use crate::container::files::{output, places};
 use crate::container::{self, etc};
 use crate::health;
-use crate::stranded::Stranded;
-use crate::{Controller, ExecutorError, Exit, MemoryFile, Ran, RunState, Runner};
+use crate::{Controller, ExecutorError, Exit, MemoryFile, Ran, RunState, Runner, Stranded};
 
 /// How long a task that begins waits for an engine that is away: longer than an upgrade takes. Then
 /// the managers may try another node.

@@ -13,9 +13,9 @@ use bollard::models::{
 use shoal_shim::protocol::{PLACEHOLDER_BYTES, Uncover};
 
 use super::engine::{Engine, EngineError};
+use crate::Stranded;
 use crate::container::image_volumes::{Place, clean, inside, place};
 use crate::native::volumes::is_local;
-use crate::stranded::Stranded;
 
 /// Adds the placeholders to a container, and returns what the shim is to be told of them.
 ///

@@ -105,7 +105,7 @@ impl Docker {
     }
 
     /// Removes, as soon as the engine is there, containers of tasks that this node has no more.
-    pub fn sweep(&mut self) {
+    pub(crate) fn sweep(&mut self) {
         let node = Arc::clone(&self.node);
         self.chores.spawn(async move {
             if let Err(error) = node.sweep().await {

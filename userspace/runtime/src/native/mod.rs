@@ -45,8 +45,9 @@ pub use self::spec::is_directory;
 use self::volumes::Store;
 use super::container::image_volumes::{Place, place};
 use super::container::{etc, files, image};
-use super::stranded::Stranded;
-use super::{Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState, Runner};
+use super::{
+    Controller, Executor, ExecutorError, Exit, Logs, MemoryFile, RunState, Runner, Stranded,
+};
 use crate::health;
 
 /// How long a shim may take until its task waits for its start; its own limit is shorter.

@@ -2,7 +2,7 @@
 //!
 //! It knows nothing but the socket beside it. There it waits until the daemon has given the
 //! container its network, and runs the task's command in its own place, as the same process.
-//! `build.rs` makes one of it that needs no library of any image; `executor/docker/starter.rs` is
+//! `build.rs` makes one of it that needs no library of any image; `docker/starter.rs` is
 //! the other end.
 
 use std::env;

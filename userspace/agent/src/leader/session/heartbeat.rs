@@ -54,7 +54,7 @@ impl Heartbeat {
         mut client: DispatcherClient<Channel>,
         start: SessionStart,
     ) -> Ended {
-        let (mut held, mut reports) = (self.dataplane.held(), self.dataplane.report());
+        let (mut held, mut reports) = (self.dataplane.held.clone(), self.dataplane.report.clone());
         // What this manager knows of the kernel.
         let mut told = None;
         let mut told_volumes = None;
@@ -87,7 +87,7 @@ impl Heartbeat {
             report.warnings.extend(self.engine_warning.borrow().map(str::to_owned));
             if let Some(encryption) = &mut report.encryption {
                 let (routes, paths) =
-                    (Arc::clone(&self.dataplane.routes().borrow()), self.paths.borrow());
+                    (Arc::clone(&self.dataplane.routes.borrow()), self.paths.borrow());
                 let peer = |number: u32| routes.peers.get(&number.try_into().ok()?);
                 let is_reached = |number| peer(number).is_some_and(|it| paths.reaches(it.address));
                 encryption.unreached_in_clear.retain(|number| !is_reached(*number));

@@ -20,7 +20,6 @@ use shoal_api::{
     UpdateTaskStatusRequest,
 };
 use shoal_loops::{Backoff, End};
-use shoal_runtime::host::Runtimes;
 use shoal_transport::Credentials;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -33,9 +32,7 @@ use self::heartbeat::Heartbeat;
 pub(crate) use self::heartbeat::RestartNotice;
 pub use self::placeholder::hold_session;
 use crate::data_path::DataPath;
-use crate::dataplane::DataplaneClient;
 use crate::host::host_shutdown::HostShutdown;
-use crate::host::obstacle::Obstacles;
 use crate::leader::dial::connect_any;
 use crate::leader::managers::Managers;
 use crate::leader::notifications::Notifications;
@@ -68,12 +65,8 @@ pub(crate) struct Session {
     pub(crate) worker: Worker,
     pub(crate) publisher: Publisher,
     pub(crate) reverse_tunnel: ReverseTunnel,
-    pub(crate) dataplane: DataplaneClient,
-    pub(crate) reporter: Reporter,
     pub(crate) sampler: Sampler,
-    pub(crate) obstacles: Arc<Obstacles>,
     pub(crate) volumes: watch::Receiver<Option<shoal_api::VolumeReport>>,
-    pub(crate) runtimes: Runtimes,
     pub(crate) data_path: DataPath,
     pub(crate) peers: Peers,
     pub(crate) restart_notice: watch::Sender<RestartNotice>,
@@ -83,10 +76,10 @@ impl Session {
     pub(crate) fn host_shutdown(&self) -> HostShutdown {
         HostShutdown {
             signal: self.worker.context.shutdown.clone(),
-            obstacles: Arc::clone(&self.obstacles),
+            obstacles: Arc::clone(&self.worker.context.obstacles),
             peers: self.peers.clone(),
-            dataplane: self.dataplane.clone(),
-            reporter: self.reporter.clone(),
+            dataplane: self.worker.context.dataplane.clone(),
+            reporter: self.worker.context.reporter.clone(),
         }
     }
 
@@ -191,7 +184,7 @@ impl Session {
         tracing::warn!("this node was removed from the cluster: its tasks stop");
         let r#type = AssignmentsType::Complete.into();
         let nothing = Arc::new(Assignments { r#type, ..Assignments::default() });
-        if let Err(gap) = self.dataplane.assign(Arc::clone(&nothing)).await {
+        if let Err(gap) = self.worker.context.dataplane.assign(Arc::clone(&nothing)).await {
             tracing::error!(%gap, "failed to clear the assignments");
         }
         self.worker.assign(&nothing);
@@ -199,22 +192,23 @@ impl Session {
 
     /// One session with one manager. `served` tells whether assignments arrived.
     async fn attend(&mut self, addr: &str, channel: Channel, served: &mut bool) -> Ended {
-        self.request.set_obstacle(*self.obstacles.seen.borrow());
-        self.request.members_unchecked = self.reporter.has_doubts();
+        self.request.set_obstacle(*self.worker.context.obstacles.seen.borrow());
+        self.request.members_unchecked = self.worker.context.reporter.has_doubts();
         let (client, start, stream) = match open(channel.clone(), self.request.clone()).await {
             Ok(opened) => opened,
             Err(ended) => return ended,
         };
         tracing::info!(%addr, session.id = %start.session_id, "session open");
 
+        let context = &self.worker.context;
         let heartbeat = Heartbeat {
-            dataplane: self.dataplane.clone(),
-            reporter: self.reporter.clone(),
+            dataplane: context.dataplane.clone(),
+            reporter: context.reporter.clone(),
             credentials: self.credentials.clone(),
-            obstacles: self.obstacles.seen.clone(),
-            engine_warning: self.obstacles.warning.clone(),
+            obstacles: context.obstacles.seen.clone(),
+            engine_warning: context.obstacles.warning.clone(),
             volumes: self.volumes.clone(),
-            runtimes: self.runtimes.clone(),
+            runtimes: context.runtimes.clone(),
             paths: self.data_path.found.clone(),
             peers: self.peers.clone(),
             restart_notice: self.restart_notice.clone(),
@@ -222,7 +216,7 @@ impl Session {
         // A task of its own: this one writes assignments to the disk, which may stall.
         let mut beats = JoinSet::new();
         beats.spawn(heartbeat.run(client.clone(), start.clone()));
-        let reporter = self.reporter.clone();
+        let reporter = context.reporter.clone();
         let samples = usage::report(self.sampler.clone(), client.clone());
         let reports = report(client, &start, &reporter);
         let (publisher, reverse_tunnel) = (self.publisher.clone(), self.reverse_tunnel.clone());
@@ -255,7 +249,9 @@ impl Session {
                     let Some(assignments) = pieces.add(piece) else { continue };
                     let assignments = Arc::new(assignments);
                     // Tables first: a task that is to stop has left the rings when it hears of it.
-                    if let Err(gap) = self.dataplane.assign(Arc::clone(&assignments)).await {
+                    if let Err(gap) =
+                        self.worker.context.dataplane.assign(Arc::clone(&assignments)).await
+                    {
                         return gap.into();
                     }
                     self.worker.assign(&assignments);

@@ -11,7 +11,7 @@ use shoal_images::remove_tree;
 use shoal_shim::protocol::{LAYER, VOLUMES};
 
 use super::{DATA, Store, VolumeError, blocking, entries, failed};
-use crate::stranded::is_vacant;
+use crate::disk_usage::is_vacant;
 
 impl Store {
     /// The directory of a volume that is in its task's.
