@@ -96,7 +96,9 @@ mod tests {
             Findings { outlier: Some((Condition::Ejected, "9 of 9".into())), ..none() },
         ] {
             let (condition, err) = findings.status();
-            let status = TaskStatus { condition: condition.into(), err, ..TaskStatus::default() };
+            let closed_port = findings.closed.unwrap_or(0).into();
+            let status =
+                TaskStatus { condition: condition.into(), err, closed_port, ..<_>::default() };
             assert_eq!(Findings::recall(&status), findings);
         }
     }
