@@ -5,7 +5,6 @@
 //! checks objects. It makes no decisions about them and does no I/O.
 
 mod cluster;
-pub mod compat;
 mod error;
 pub mod events;
 pub mod failures;

@@ -7,6 +7,7 @@
 //! loop: its fault stays with it.
 
 mod end;
+mod backoff;
 #[cfg(debug_assertions)]
 mod fault;
 mod watchdog;
@@ -17,6 +18,8 @@ use std::sync::LazyLock;
 
 use futures::FutureExt as _;
 use tokio::sync::watch;
+
+pub use backoff::Backoff;
 pub use watchdog::Watchdog;
 
 pub use self::end::End;

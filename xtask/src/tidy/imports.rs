@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 30] = [
+const TABLE: [(&str, &[&str]); 32] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -27,14 +27,30 @@ const TABLE: [(&str, &[&str]); 30] = [
         "shoal-manager",
         &["shoal-control", "shoal-transport", "shoal-identity", "shoal-api", "shoal-loops"],
     ),
+    ("shoal-dns", &["shoal-routing", "shoal-shim", "shoal-api", "shoal-loops"]),
     (
-        "shoal-agent",
+        "shoal-runtime",
         &[
+            "shoal-dns",
             "shoal-routing",
             "shoal-transport",
             "shoal-shim",
             // Only for its YAML loader, which reads CDI specs.
             "shoal-stack",
+            "shoal-images",
+            "shoal-proxy",
+            "shoal-api",
+            "shoal-loops",
+        ],
+    ),
+    (
+        "shoal-agent",
+        &[
+            "shoal-runtime",
+            "shoal-dns",
+            "shoal-routing",
+            "shoal-transport",
+            "shoal-shim",
             "shoal-images",
             "shoal-proxy",
             "shoal-identity",
@@ -68,6 +84,8 @@ const TABLE: [(&str, &[&str]); 30] = [
             "shoal-shim",
             "shoal-manager",
             "shoal-agent",
+            "shoal-runtime",
+            "shoal-dns",
             "shoal-dataplane",
             "shoal-engine-api",
             "shoal-images",
@@ -85,7 +103,7 @@ const TABLE: [(&str, &[&str]); 30] = [
         "shoal-fuzz",
         &[
             "shoal-manager",
-            "shoal-agent",
+            "shoal-dns",
             "shoal-tests",
             "shoal-identity",
             "shoal-datapath",

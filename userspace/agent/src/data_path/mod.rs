@@ -20,6 +20,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use shoal_api::{CheckTunnelResponse, KernelReport, Way, WayState};
 use shoal_loops::{End, supervise};
@@ -33,7 +34,7 @@ pub(crate) use self::ipsec::IpsecSender;
 pub(crate) use self::probe::enlarge_send_buffer;
 use self::probe::{Kind, Probe, READ, open};
 use self::transfer::Failure;
-use crate::kernel::{Kernel, Nodes};
+use crate::dataplane::{DataplaneClient, Nodes};
 
 /// Between two rounds.
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
@@ -87,7 +88,7 @@ impl Paths {
 #[derive(Clone, Debug)]
 pub struct PathStatus {
     found: watch::Receiver<Paths>,
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     port: u16,
 }
 
@@ -104,41 +105,45 @@ impl PathStatus {
             let addr = SocketAddr::new(*address, self.port).to_string();
             (state != WayState::Open).then(|| Way { addr, state: state.into() })
         };
-        self.kernel.nodes().borrow().keys().filter_map(way).collect()
+        self.dataplane.nodes.borrow().keys().filter_map(way).collect()
     }
 
     /// Exchanges TCP data with the nodes that respond to probes. Encryption hides the tunnel from
     /// hypervisors and NICs, so there is nothing to test then.
-    pub async fn check_tunnel(&self) -> CheckTunnelResponse {
-        /// The tunnel's headers over IPv6, and those of the inner packet.
-        const HEADERS: usize = 70 + 40;
-        let routes = Arc::clone(&self.kernel.routes().borrow());
-        let mss = mtu(&self.kernel).saturating_sub(HEADERS).clamp(536, 16_000);
-        let (own, mss) = (routes.own, u32::try_from(mss).expect("it is clamped"));
-        let mut response = CheckTunnelResponse::default();
-        // A firewall that drops packets on the loopback would fail every test.
-        if routes.is_encrypted || !matches!(transfer::test([own; 2], mss).await, Ok(None)) {
-            return response;
-        }
-        let is_open = |it| matches!(self.found.borrow().ways.get(it), Some((_, WayState::Open)));
-        let peers = routes.peers.iter().filter(|(_, it)| it.has_path_test && is_open(&it.address));
-        let peers: Vec<_> = peers.map(|(number, peer)| (*number, peer.name.clone())).collect();
-        let test = |(peer, name)| async move { (name, transfer::test([own, peer], mss).await) };
-        let mut results = stream::iter(peers).map(test).buffered(transfer::CONCURRENT);
-        while let Some((name, result)) = results.next().await {
-            match result {
-                Ok(Some(Failure::Unconnected)) => response.unconnected.push(name),
-                Ok(Some(Failure::Stalled)) => response.stalled.push(name),
-                Ok(None) | Err(_) => {}
+    pub fn check_tunnel(&self) -> BoxFuture<'_, CheckTunnelResponse> {
+        Box::pin(async move {
+            /// The tunnel's headers over IPv6, and those of the inner packet.
+            const HEADERS: usize = 70 + 40;
+            let routes = Arc::clone(&self.dataplane.routes.borrow());
+            let mss = mtu(&self.dataplane).saturating_sub(HEADERS).clamp(536, 16_000);
+            let (own, mss) = (routes.own, u32::try_from(mss).expect("it is clamped"));
+            let mut response = CheckTunnelResponse::default();
+            // A firewall that drops packets on the loopback would fail every test.
+            if routes.is_encrypted || !matches!(transfer::test([own; 2], mss).await, Ok(None)) {
+                return response;
             }
-        }
-        response
+            let is_open =
+                |it| matches!(self.found.borrow().ways.get(it), Some((_, WayState::Open)));
+            let peers =
+                routes.peers.iter().filter(|(_, it)| it.has_path_test && is_open(&it.address));
+            let peers: Vec<_> = peers.map(|(number, peer)| (*number, peer.name.clone())).collect();
+            let test = |(peer, name)| async move { (name, transfer::test([own, peer], mss).await) };
+            let mut results = stream::iter(peers).map(test).buffered(transfer::CONCURRENT);
+            while let Some((name, result)) = results.next().await {
+                match result {
+                    Ok(Some(Failure::Unconnected)) => response.unconnected.push(name),
+                    Ok(Some(Failure::Stalled)) => response.stalled.push(name),
+                    Ok(None) | Err(_) => {}
+                }
+            }
+            response
+        })
     }
 }
 
 /// The MTU of the data path's interface; 0 until it is known.
-fn mtu(kernel: &Kernel) -> usize {
-    kernel.report().borrow().mtu().unwrap_or(0) as usize
+fn mtu(dataplane: &DataplaneClient) -> usize {
+    dataplane.report.borrow().mtu().unwrap_or(0) as usize
 }
 
 /// Looks until it is dropped.
@@ -155,7 +160,7 @@ impl DataPath {
     /// * `others` - gets the datagrams of other kinds, with their senders.
     pub(crate) fn watch(
         own: Option<SocketAddr>,
-        kernel: Kernel,
+        dataplane: DataplaneClient,
         others: Others,
         ipsec: IpsecSender,
     ) -> Self {
@@ -165,14 +170,14 @@ impl DataPath {
             None => {}
             Some((own, Ok(socket))) => {
                 tell.send_modify(|paths| paths.answers = true);
-                let echoes = transfer::serve(kernel.routes());
+                let echoes = transfer::serve(dataplane.routes.clone());
                 let prober = Prober {
                     socket,
                     ipsec,
                     others,
                     own,
-                    nodes: kernel.nodes(),
-                    kernel,
+                    nodes: dataplane.nodes.clone(),
+                    dataplane,
                     tell: tell.clone(),
                     peers: BTreeMap::new(),
                     last: [own.ip(); 2],
@@ -187,8 +192,8 @@ impl DataPath {
     }
 
     /// For those who ask this node.
-    pub(crate) fn ways(&self, kernel: &Kernel, port: u16) -> PathStatus {
-        PathStatus { found: self.found.clone(), kernel: kernel.clone(), port }
+    pub(crate) fn ways(&self, dataplane: &DataplaneClient, port: u16) -> PathStatus {
+        PathStatus { found: self.found.clone(), dataplane: dataplane.clone(), port }
     }
 }
 
@@ -229,7 +234,7 @@ struct Prober {
     ipsec: IpsecSender,
     others: Others,
     own: SocketAddr,
-    kernel: Kernel,
+    dataplane: DataplaneClient,
     nodes: watch::Receiver<Nodes>,
     tell: watch::Sender<Paths>,
     peers: BTreeMap<IpAddr, Peer>,
@@ -285,7 +290,7 @@ impl Prober {
             return;
         }
         let round = rand::random();
-        let mtu = mtu(&self.kernel);
+        let mtu = mtu(&self.dataplane);
         let foreign = Kind::Foreign { asker: self.own.ip() };
         let own = [Kind::Short, Kind::Long].map(|kind| (kind, self.own.ip()));
         let tries_foreign = self.tries_foreign();
@@ -321,7 +326,7 @@ impl Prober {
 
     /// It takes a third node's address.
     fn tries_foreign(&self) -> bool {
-        self.kernel.wants_probe() && self.peers.len() > 1
+        self.dataplane.wants_probe && self.peers.len() > 1
     }
 
     /// Lets replies go straight while every node that is heard hears foreign addresses. One miss
@@ -335,7 +340,7 @@ impl Prober {
         }
         self.carries_foreign = carries_foreign;
         let replies = if carries_foreign { "dsr" } else { "tunnel" };
-        match self.kernel.probed(carries_foreign).await {
+        match self.dataplane.probed(carries_foreign).await {
             Ok(()) => {
                 tracing::info!(
                     replies,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use shoal_loops::supervise;
 use shoal_routing::Plan;
-use shoal_routing::lower::FloatingReport;
+use shoal_routing::driver::FloatingReport;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

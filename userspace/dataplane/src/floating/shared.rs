@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shoal_routing::floating::Floating;
-use shoal_routing::lower::FloatingReport;
+use shoal_routing::driver::FloatingReport;
 
 /// Between the first probes for two IPs, which would otherwise be one burst of ARP packets.
 pub(super) const STAGGER: Duration = Duration::from_millis(350);
