@@ -162,12 +162,6 @@ pub trait DataplaneDriver: Send + 'static {
         Ok(Plan::default())
     }
 
-    /// The rings under these keys in the maps of another release, while those still forward.
-    fn former_rings(&self, keys: &[u32]) -> BTreeMap<u32, Arc<Vec<Slot>>> {
-        let _ = keys;
-        BTreeMap::new()
-    }
-
     /// Compares the kernel's tables, and the host's interfaces and addresses, with the last plan,
     /// and repairs differences. Returns the number of writes. To be called about every half minute.
     /// It first waits for pending attachments and detachments.

@@ -21,7 +21,6 @@ use crate::bpf::{kernel_release, sys};
 use crate::error::{Error, LoadError, chain};
 use crate::load::Dataplane;
 use crate::options::ReplyMode;
-use crate::takeover::former_rings;
 
 /// Of so many comparisons with the kernel, one takes the whole of the big maps. It costs tens of
 /// milliseconds, and finds what somebody else has added there.
@@ -72,16 +71,6 @@ impl DataplaneDriver for Dataplane {
 
     fn held(&self) -> Result<Plan, DriverError> {
         Ok(self.read()?)
-    }
-
-    fn former_rings(&self, keys: &[u32]) -> BTreeMap<u32, Arc<Vec<Slot>>> {
-        if !self.changing_over {
-            return BTreeMap::new();
-        }
-        former_rings(&self.pins, keys).unwrap_or_else(|error| {
-            warn!(%error, "cannot read the rings of the previous release");
-            BTreeMap::new()
-        })
     }
 
     async fn resync(&mut self) -> Result<usize, DriverError> {

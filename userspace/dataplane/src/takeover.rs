@@ -4,15 +4,13 @@
 //! and both releases share the flows. A first start that fails is undone; a restart that fails
 //! leaves what forwards.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 
 use aya::maps::{Array, MapData, MapInfo};
 use shoal_datapath::abi::{
-    ABI_VERSION, BIG_RING_SIZE, Binding, Config, Connections, Flow, FlowKey, FlowSet, FlowShape,
-    Forwarder, RING_SIZE, Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, maps,
+    ABI_VERSION, Binding, Config, Connections, Flow, FlowKey, FlowSet, FlowShape,
+    Forwarder, SnatEntry, SnatFlow, SnatKey, TaskKey, maps,
 };
 use tracing::warn;
 
@@ -21,7 +19,6 @@ use crate::attach::links::release;
 use crate::attach::xdp::{self, root::NATIVE};
 use crate::bpf::pins::Pins;
 use crate::bpf_maps::flow_growth;
-use crate::bpf_maps::rings::Rings;
 use crate::error::{Error, LoadError};
 use crate::host::host_link::HostLink;
 use crate::host::loopback;
@@ -132,19 +129,6 @@ fn share_flows(pins: &Pins) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-/// The other release's rings, whose slots all releases lay out alike. While a node of an older one
-/// is left, only their previous owners lead to connections that are not at the ring's task.
-pub(crate) fn former_rings(
-    pins: &Pins,
-    keys: &[u32],
-) -> Result<BTreeMap<u32, Arc<Vec<Slot>>>, Error> {
-    let old = pins.old_maps();
-    // The first releases have no room for the keys of local rings, which are then not found.
-    let mut rings = Rings::<BIG_RING_SIZE>::open(&old, maps::BIG_RINGS)?.read(keys)?;
-    rings.append(&mut Rings::<RING_SIZE>::open(&old, maps::RINGS)?.read(keys)?);
-    Ok(rings)
 }
 
 /// Leaves no maps but this release's in their directory. True: others wait for the first plan.

@@ -57,7 +57,7 @@ fn read(file: &File, at: &[String]) -> Module {
     // Tests stand last in a file.
     let code = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = code.lines().map(|line| line.split("//").next().unwrap_or_default());
-    let code = lines.collect::<Vec<_>>().join("\n");
+    let code = lines.collect::<Vec<_>>().join("\n").replace("pub(in crate::", "pub(");
     let mut module = Module {
         file: file.path.clone(),
         is_group: code.lines().all(|line| line.is_empty() || line.contains(" mod ")),

@@ -237,15 +237,6 @@ impl State {
         published.or_else(|| self.virtual_ips.get(&ring).map(|it| &it.balancing))?.as_ref()
     }
 
-    /// The keys of all rings that the last assignments may need.
-    #[must_use]
-    pub fn ring_keys(&self) -> Vec<u32> {
-        let numbers = self.ring_owners().filter_map(|(number, ..)| u16::try_from(number).ok());
-        numbers
-            .flat_map(|number| [false, true].map(|is_local| ring_key(number, is_local)))
-            .collect()
-    }
-
     /// Names for the numbers in the tables, as of the last assignments.
     #[must_use]
     pub fn directory(&self) -> Directory {

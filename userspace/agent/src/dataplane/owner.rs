@@ -356,10 +356,7 @@ impl Owner {
     async fn apply(&mut self) {
         if !self.recalled {
             match self.driver.held() {
-                Ok(mut held) => {
-                    held.rings.append(&mut self.driver.former_rings(&self.state.ring_keys()));
-                    self.state.recall(&held);
-                }
+                Ok(held) => self.state.recall(&held),
                 Err(error) => tracing::warn!(
                     %error,
                     "cannot read the BPF maps: the hash rings are rebuilt without their previous \

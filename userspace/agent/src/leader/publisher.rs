@@ -3,8 +3,7 @@
 //! One stream down says what is wanted, each answer is a stream up, for as long as the session
 //! lives. Output is read as the leader takes it, so a user who reads slowly costs this node a
 //! buffer and never holds up a task. Each subscription has a connection of its own: output that
-//! nobody reads fills a connection's window, and the session's must stay free for heartbeats. A
-//! manager of an older release does not serve this: then nothing is sent.
+//! nobody reads fills a connection's window, and the session's must stay free for heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

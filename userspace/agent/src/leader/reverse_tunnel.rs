@@ -58,8 +58,6 @@ impl ReverseTunnel {
     pub(crate) async fn run(&self, channel: Channel, addr: &str) -> std::convert::Infallible {
         loop {
             match self.listen(channel.clone(), addr).await {
-                // A manager of an older release.
-                Err(status) if status.code() == Code::Unimplemented => std::future::pending().await,
                 Err(status) => tracing::debug!(%status, "reverse tunnel unavailable"),
                 Ok(()) => {}
             }

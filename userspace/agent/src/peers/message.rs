@@ -15,8 +15,7 @@ const NOTICE: u8 = 4;
 const BACKENDS: u8 = 5;
 const SYMPTOMS: u8 = 7;
 
-/// A condition with this bit is `Recovering`; the bits below it are its steps. Older releases read
-/// it as no condition.
+/// A condition with this bit is `Recovering`; the bits below it are its steps.
 const RECOVERING: u8 = 8;
 /// Siblings that a task is compared with.
 pub(super) const SURVEYED_MAX: usize = 15;
@@ -141,7 +140,6 @@ impl Message {
 
 fn symptom_words((backend, symptoms): (u32, Symptoms)) -> [u32; 6] {
     let Symptoms { tallies: [short, long], loss, wait, congestion, is_ejected } = symptoms;
-    // Older releases only tell zero from the rest.
     let congested = congestion.map_or(0, |percent| percent.saturating_add(1));
     let rest = u32::from_be_bytes([loss, congested, is_ejected.into(), wait]);
     [backend, short.served, short.failed, long.served, long.failed, rest]

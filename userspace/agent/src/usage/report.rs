@@ -30,10 +30,6 @@ pub(crate) async fn report(sampler: Sampler, mut client: DispatcherClient<Channe
                     wanted = Duration::from_nanos(period_ns);
                     sampler.dataplane.set_local_budgets(local_budgets).await;
                 }
-                // A manager of an older release.
-                Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                    std::future::pending::<()>().await;
-                }
                 Ok(Err(status)) => tracing::debug!(%status, "a usage report was rejected"),
                 Err(_late) => tracing::debug!("a usage report timed out"),
             }

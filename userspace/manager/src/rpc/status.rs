@@ -42,11 +42,6 @@ pub fn no_leader() -> Status {
     ErrorReason::NoQuorum.tag(Status::unavailable(NO_LEADER))
 }
 
-/// The leader's release does not have the call.
-pub fn old_leader() -> Status {
-    Status::failed_precondition("the leader runs a release without live metrics: upgrade it")
-}
-
 /// This manager's disk takes no writes.
 pub fn disk(trouble: &str) -> Status {
     Status::unavailable(format!("this manager cannot write to its disk: {trouble}"))

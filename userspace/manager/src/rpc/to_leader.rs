@@ -201,9 +201,6 @@ pub async fn overview(
         if let Some(mut client) = client(shared, deadline).await {
             match timeout_at(deadline, client.overview(request.clone())).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
-                Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                    return Err(status::old_leader());
-                }
                 failed => keep_or_hang_up(shared, failed.ok().and_then(Result::err)),
             }
         }

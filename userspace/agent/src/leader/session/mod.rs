@@ -272,8 +272,7 @@ impl Session {
     }
 }
 
-/// Whether a manager refuses this node because it was removed. One of an older release does not say
-/// so.
+/// Whether a manager refuses this node because it was removed.
 fn says_removed(status: &Status, node_id: &str) -> bool {
     status.metadata().get(REMOVED_NODE).is_some_and(|named| named == node_id)
 }
