@@ -11,7 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 pub use shoal_api::external::Server;
 pub use shoal_api::{DataplaneStatus, FloatingReport, KernelReport, NicHook, NicReport, TcHook};
-use shoal_datapath::abi::{Mac, Slot};
+use shoal_datapath::abi::Mac;
 pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT};
 pub use shoal_datapath::respond::{probe, staleness};
 pub use shoal_datapath::trace::{Event, Filter};

@@ -18,7 +18,7 @@ use shoal_runtime::{Mixed, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::StartError;
+use crate::error::StartError;
 use crate::host::host_shutdown;
 use crate::host::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
 

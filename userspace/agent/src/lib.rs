@@ -9,6 +9,7 @@
 mod config;
 mod data_path;
 mod dataplane;
+mod error;
 mod handshakes;
 mod host;
 mod leader;
@@ -23,7 +24,6 @@ mod traffic;
 mod usage;
 mod worker;
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,6 +48,7 @@ use shoal_runtime::task_files::{TaskFiles, make_private};
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
+pub use self::error::StartError;
 pub use crate::config::Config;
 pub use crate::data_path::PathStatus;
 use crate::data_path::{DataPath, IpsecSender};
@@ -83,16 +84,6 @@ use crate::worker::Worker;
 
 /// How long a daemon that stops waits for the leader to hear of it.
 const RESTART_NOTICE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Why the agent did not start.
-#[derive(Debug, thiserror::Error)]
-#[error("{path}: {source}")]
-pub struct StartError {
-    /// File or directory that could not be used.
-    pub path: PathBuf,
-    /// What the system said.
-    pub source: io::Error,
-}
 
 /// A running agent. Dropping it ends the session and leaves tasks and forwarding as they are.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use aya::maps::{Array, MapData, MapInfo};
 use shoal_datapath::abi::{
-    ABI_VERSION, Binding, Config, Connections, Flow, FlowKey, FlowSet, FlowShape,
-    Forwarder, SnatEntry, SnatFlow, SnatKey, TaskKey, maps,
+    ABI_VERSION, Binding, Config, Connections, Flow, FlowKey, FlowSet, FlowShape, Forwarder,
+    SnatEntry, SnatFlow, SnatKey, TaskKey, maps,
 };
 use tracing::warn;
 

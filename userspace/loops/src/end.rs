@@ -1,7 +1,5 @@
 //! How a supervised loop ends.
 
-use futures::FutureExt as _;
-
 /// How a supervised loop ended.
 #[derive(Debug)]
 pub enum End {

@@ -6,8 +6,8 @@
 //! Tasks and forwarding outlive that. What serves one call, one connection or one task is no such
 //! loop: its fault stays with it.
 
-mod end;
 mod backoff;
+mod end;
 #[cfg(debug_assertions)]
 mod fault;
 mod watchdog;

@@ -20,9 +20,10 @@ use nix::unistd::{AccessFlags, access};
 use serde_json::{Value, json};
 use tar::{Archive, Builder, Header};
 
+use super::error::{ShimError, step};
 use super::protocol::Config;
 use super::user::{self, Identity};
-use super::{ShimError, exec, step, sys};
+use super::{exec, sys};
 
 /// `CHOWN`, `DAC_OVERRIDE`, `FOWNER` and `FSETID`.
 const CAPABILITIES: u64 = 0b1_1011;

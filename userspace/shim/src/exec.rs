@@ -20,10 +20,12 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, chdir};
 use serde::{Deserialize, Serialize};
 
+use super::error::{ShimError, step};
 use super::protocol::{CONFIG, Config, Reply, Request, SOCKET, Stage};
 use super::relay::{self, Relay};
 pub use super::relay::{Raw, Streams};
-use super::{ShimError, init, join, step, sys};
+use super::task_dir::join;
+use super::{init, sys};
 
 /// Variable with the command, in JSON. Every user of the host can read a process's arguments, but
 /// only root the environment of root's.

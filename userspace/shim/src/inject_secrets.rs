@@ -13,9 +13,10 @@ use std::os::fd::AsFd as _;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 
+use super::error::{ShimError, step};
 use super::protocol::File;
 use super::waiting::Waiting;
-use super::{ShimError, attach, files, step};
+use super::{attach, files};
 
 /// Gives the container its files. The engine made what they are mounted on.
 pub(super) fn run(args: impl Iterator<Item = OsString>) -> Result<(), ShimError> {

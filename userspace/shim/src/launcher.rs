@@ -17,7 +17,9 @@ use std::path::Path;
 
 use nix::unistd::{dup2_stderr, dup2_stdin};
 
-use super::{ShimError, launch, step, sys};
+use super::error::{ShimError, step};
+use super::launch::launch;
+use super::sys;
 
 /// Said when the task waits for its start.
 pub const READY: &str = "ready";

@@ -21,7 +21,8 @@ use super::complaints::complain;
 use super::init::START;
 use super::output::Output;
 use super::protocol::{EXIT, Exit, Reply, Request, SOCKET, Stage};
-use super::{remove_stale, sys};
+use super::sys;
+use super::task_dir::remove_stale;
 use crate::logs;
 
 /// Connections at a time: the daemon needs two, a person at a shell another.

@@ -13,8 +13,8 @@ use nix::unistd::{chdir, fchdir};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, fstatfs, openat2};
 use shoal_images::open_inside;
 
-use super::ShimError;
 use super::attach::{attach, bound, done, mount_point};
+use super::error::ShimError;
 use super::mounting::{MountError, call};
 use super::populate::populate_empty;
 use super::protocol::{PLACEHOLDER_BYTES, Uncover};

@@ -9,8 +9,8 @@ use nix::sched::{CloneFlags, setns};
 use nix::unistd::chdir;
 use serde::de::DeserializeOwned;
 
+use super::error::{ShimError, step};
 use super::protocol::{STARTER_SOCKET, STARTER_SOCKET_INSIDE};
-use super::{ShimError, step};
 
 /// The container's mount namespace.
 pub(super) struct Waiting(File);

@@ -7,9 +7,9 @@ use ipnetwork::Ipv4Network;
 use super::endpoint::InvalidEndpoint;
 use super::restrictions::IneffectiveRestriction;
 use super::task::InvalidTask;
+use crate::MTU_OPTION;
 use crate::limits::{MOST_BACKENDS, MOST_NODES};
 use crate::template::TemplateError;
-use crate::{MTU_OPTION, Predefined};
 
 /// Networks that one service can be on.
 pub(super) const NETWORKS_MAX: usize = 16;

@@ -33,7 +33,6 @@ mod unschedulable;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{Hash as _, Hasher as _};
 use std::ops::Bound;
 use std::sync::Arc;
 

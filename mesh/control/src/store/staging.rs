@@ -3,13 +3,9 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use shoal_api::{
-    Address, Cluster, Config, DenyList, Kind, Network, Node, Secret, Service, Snapshot, Task,
-    VolumeLocation,
-};
+use shoal_api::{Kind, Snapshot, Task};
 
 use super::claims::Claim;
-use super::claims::address;
 use super::stored::Stored;
 use super::{Store, claims};
 use crate::id::Id;

@@ -32,7 +32,7 @@ use shoal_api::{
 };
 use shoal_datapath::abi::{
     ALLOWED_MAX, Address, BACKENDS_MAX, BOUND_MAX, Backend, NODES_MAX, Peer, PeerKey, REFUSES_NEW,
-    SERVICES_MAX, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, ring_key,
+    SERVICES_MAX, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN,
 };
 
 use crate::directory::Directory;

@@ -14,8 +14,8 @@ use shoal_proxy::Connection;
 use shoal_transport::Credentials;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::leader::dial::connect;
 
@@ -57,9 +57,8 @@ impl ReverseTunnel {
     /// * `addr` - the leader's.
     pub(crate) async fn run(&self, channel: Channel, addr: &str) -> std::convert::Infallible {
         loop {
-            match self.listen(channel.clone(), addr).await {
-                Err(status) => tracing::debug!(%status, "reverse tunnel unavailable"),
-                Ok(()) => {}
+            if let Err(status) = self.listen(channel.clone(), addr).await {
+                tracing::debug!(%status, "reverse tunnel unavailable");
             }
             sleep(RETRY_INTERVAL).await;
         }

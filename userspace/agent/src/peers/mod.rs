@@ -14,42 +14,25 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use shoal_api::{EncryptionReport, Reachability};
 use shoal_loops::supervise_thread;
-use shoal_routing::LocalView;
-use shoal_routing::driver::{ProbeResponses, Watchdog};
-use shoal_routing::encryption::{self, Listener, Wireguard};
+use shoal_routing::driver::ProbeResponses;
+use shoal_routing::encryption::{self, Listener};
 use shoal_routing::outlier::Symptoms;
 use shoal_routing::suspicion::Detector;
 use tokio::sync::watch;
 
 use self::message::Message;
 pub(crate) use self::surveys::Survey;
+pub(crate) use self::watcher::Wiring;
 use self::watcher::{Event, Findings, Watcher};
-use crate::data_path::{IpsecSender, Others};
-use crate::dataplane::{Health, Routes};
-use crate::task_state::conditions::ByTask;
+use crate::data_path::Others;
 
 /// Datagrams that may wait for the thread. More are dropped, as a network would.
 const QUEUE: usize = 4_096;
-
-/// What the thread reads and writes.
-pub(crate) struct Wiring {
-    pub(crate) routes: watch::Receiver<Arc<Routes>>,
-    pub(crate) conditions: watch::Receiver<ByTask>,
-    /// Since when the node has had no manager.
-    pub(crate) alone_since: watch::Receiver<Option<SystemTime>>,
-    pub(crate) local_view: watch::Sender<LocalView>,
-    pub(crate) wireguard: Option<Arc<dyn Wireguard>>,
-    pub(crate) ipsec: IpsecSender,
-    pub(crate) watchdog: Option<Watchdog>,
-    pub(crate) health: watch::Receiver<Health>,
-    /// 0 until the routes are a manager's.
-    pub(crate) held: watch::Receiver<u64>,
-}
 
 /// A handle to the thread, which ends when the last handle is dropped.
 #[derive(Clone, Debug)]

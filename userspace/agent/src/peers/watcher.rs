@@ -6,24 +6,29 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::SystemTime;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
+use shoal_routing::driver::Watchdog;
 use shoal_routing::driver::{ProbeResponses, staleness};
 use shoal_routing::encryption::Wireguard;
 use shoal_routing::outlier::Symptoms;
 use shoal_routing::suspicion::{Detector, RETRY};
 use shoal_routing::{Condition, LocalView, Reach, Unhealthy};
 use socket2::{Domain, Protocol, Socket, Type};
+use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::Wiring;
 use super::message::Message;
 use super::queries::Queries;
 use super::surveys::{Survey, Surveys};
+use crate::data_path::IpsecSender;
 use crate::data_path::enlarge_send_buffer;
+use crate::dataplane::Health;
 use crate::dataplane::Routes;
+use crate::task_state::conditions::ByTask;
 
 /// Between two looks at the routes while there is no other node.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -375,4 +380,19 @@ impl Watcher {
         }
         self.socket.send_to(&packet, &SocketAddr::new(peer.address, 0).into()).map(drop)
     }
+}
+
+/// What the thread reads and writes.
+pub(crate) struct Wiring {
+    pub(crate) routes: watch::Receiver<Arc<Routes>>,
+    pub(crate) conditions: watch::Receiver<ByTask>,
+    /// Since when the node has had no manager.
+    pub(crate) alone_since: watch::Receiver<Option<SystemTime>>,
+    pub(crate) local_view: watch::Sender<LocalView>,
+    pub(crate) wireguard: Option<Arc<dyn Wireguard>>,
+    pub(crate) ipsec: IpsecSender,
+    pub(crate) watchdog: Option<Watchdog>,
+    pub(crate) health: watch::Receiver<Health>,
+    /// 0 until the routes are a manager's.
+    pub(crate) held: watch::Receiver<u64>,
 }

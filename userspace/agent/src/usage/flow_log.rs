@@ -3,17 +3,19 @@
 //! The kernel logs what any subscriber wants, and here each gets its own. Nobody is waited for: who
 //! reads too slowly is told how much was lost. Outlier detection reads it too, as [`ClientEvents`].
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use ipnetwork::IpNetwork;
 use parking_lot::Mutex;
 use shoal_api::{FlowEvent, FlowsResponse};
 use shoal_routing::meter::{ConnectionEvent, FlowRecord, Meter, TaskKey};
 use tokio::sync::{mpsc, watch};
 
+use super::readers::FlowFilter;
+use super::readers::Readers;
+use super::readers::{EventsByClient, Place, Subscriber};
 use super::tasks::MeasuredTasks;
 use crate::dataplane::Routes;
 
@@ -34,17 +36,6 @@ const CLIENT_EVENTS: u32 = ConnectionEvent::Attempted.bit()
     | ConnectionEvent::Refused.bit()
     | ConnectionEvent::TaskReset.bit();
 
-/// Which connections somebody wants.
-#[derive(Clone, Debug, Default)]
-pub struct FlowFilter {
-    /// Names; empty for all.
-    pub services: Vec<String>,
-    /// Where their clients are.
-    pub client: Option<IpNetwork>,
-    /// Only those that were refused or reset.
-    pub failed: bool,
-}
-
 /// Where users subscribe.
 #[derive(Clone, Debug)]
 pub(super) struct FlowLog {
@@ -56,38 +47,6 @@ pub(super) struct FlowLog {
 /// Which events each client of one task has had. They are logged until this is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct ClientEvents(Arc<Mutex<EventsByClient>>);
-
-/// A set, so that a busy client does not crowd out the others.
-type EventsByClient = BTreeSet<(IpAddr, ConnectionEvent)>;
-
-/// All who read the log.
-#[derive(Debug, Default)]
-pub(super) struct Readers {
-    subscribers: Vec<Subscriber>,
-    /// The [`ClientEvents`], under each key of their tasks.
-    watchers: BTreeMap<TaskKey, Weak<Mutex<EventsByClient>>>,
-    /// The kernel does not log for one of them yet.
-    has_new: bool,
-}
-
-#[derive(Debug)]
-struct Subscriber {
-    routes: watch::Receiver<Arc<Routes>>,
-    node_name: Arc<str>,
-    filter: FlowFilter,
-    to: mpsc::Sender<Result<FlowsResponse, String>>,
-    lost: u64,
-    /// `None` until its first response, which says that the kernel logs for it.
-    told_at: Option<Instant>,
-}
-
-/// A task, as events name it.
-struct Place {
-    id: String,
-    name: String,
-    service: String,
-    seen_at: Instant,
-}
 
 impl FlowLog {
     pub(super) fn new(

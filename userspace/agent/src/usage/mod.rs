@@ -8,6 +8,7 @@ mod drift;
 mod flow_log;
 mod host;
 mod ledger;
+mod readers;
 mod report;
 mod sampler;
 mod source;
@@ -16,8 +17,8 @@ mod totals;
 
 pub(crate) use self::abandoned::sweep_flows;
 pub(crate) use self::flow_log::ClientEvents;
-pub use self::flow_log::FlowFilter;
 pub use self::ledger::ServiceFigures;
+pub use self::readers::FlowFilter;
 pub(crate) use self::report::report;
 pub use self::sampler::{Figures, Sampler};
 pub(crate) use self::tasks::MeasuredTasks;

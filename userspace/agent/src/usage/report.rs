@@ -6,7 +6,6 @@ use std::time::Duration;
 use shoal_api::ReportUsageResponse;
 use shoal_api::dispatcher_client::DispatcherClient;
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 use tonic::transport::Channel;
 
 use super::Sampler;

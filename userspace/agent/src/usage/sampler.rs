@@ -14,9 +14,10 @@ use shoal_routing::meter::{Counter, Meter, Occupancy, Reason};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
-use super::flow_log::{FlowFilter, FlowLog};
+use super::flow_log::FlowLog;
 use super::host;
 use super::ledger::{Ledger, ServiceFigures};
+use super::readers::FlowFilter;
 use super::tasks::MeasuredTasks;
 use crate::dataplane::{DataplaneClient, DataplaneError, RingOwners};
 

@@ -10,7 +10,7 @@ use shoal_routing::meter::{Meter, PortUse};
 use tokio::sync::watch;
 
 use super::drift::Drift;
-use super::flow_log::Readers;
+use super::readers::Readers;
 use super::source::{Reading, Source};
 use super::totals::{Total, Totals};
 

@@ -71,7 +71,7 @@ impl Drop for Tracing {
 }
 
 /// Passes on to the daemon's log what the programs say to developers.
-pub(crate) async fn listen(mut said: AsyncFd<ProgramsLogger<&'static dyn Log>>) {
+pub(crate) async fn listen(mut said: AsyncFd<EbpfLogger<&'static dyn Log>>) {
     while let Ok(mut ready) = said.readable_mut().await {
         ready.get_inner_mut().flush();
         ready.clear_ready();

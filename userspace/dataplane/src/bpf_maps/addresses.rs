@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use crate::bpf_maps::address_links::AddressLinks;
 use crate::bpf_maps::maps::{failed, remove};
 use crate::error::Error;
-use crate::host::interfaces::HostNetwork;
+use crate::host::interfaces::{HostNetwork, fits};
 use crate::options::Options;
 
 /// The loopback addresses that serve. Debian and Ubuntu resolve the host name to `127.0.1.1`.
@@ -45,6 +45,8 @@ pub(crate) struct Addresses {
     data_path: IpAddr,
     /// Where addresses must be to serve; everywhere if empty.
     only_in: Vec<IpNetwork>,
+    /// See [`Options::dsr_uplinks`].
+    dsr_uplinks: Vec<String>,
     /// As the last plan says, and before the first one, the map.
     pub(crate) floating: BTreeSet<IpAddr>,
     /// How many of them have no room, as it was said last.
@@ -65,6 +67,7 @@ impl Addresses {
         let floating = floating.map(|(address, _)| ip(&address)).collect();
         Self {
             map,
+            dsr_uplinks: options.dsr_uplinks.clone(),
             uplinks,
             links,
             data_path,
@@ -143,7 +146,8 @@ impl Addresses {
 
     /// Whether other nodes may have the address too, each behind a NAT of its own, as every
     /// `VirtualBox` guest has `10.0.2.15`. Only an interface's oldest address counts: later ones
-    /// may move between nodes with their connections, as those of keepalived do.
+    /// may move between nodes with their connections, as those of keepalived do. An uplink that is
+    /// named for direct server return leads to a network that all nodes share.
     fn is_private(&self, seen: &HostNetwork, address: IpAddr) -> bool {
         let oldest = |index| {
             let own = seen.addresses.iter().filter(|(of, _)| *of == index).map(|(_, it)| *it);
@@ -152,7 +156,9 @@ impl Addresses {
             if address.is_ipv4() { own.next() } else { own.next_back() }
         };
         let is_data_path = |index| seen.addresses.contains(&(index, self.data_path));
-        let mut interfaces = seen.addresses.iter().map(|(index, _)| *index);
+        let is_direct = |name| self.dsr_uplinks.iter().any(|pattern| fits(pattern, name));
+        let mut interfaces =
+            seen.interfaces.iter().filter(|it| !is_direct(&it.name)).map(|it| it.index);
         is_private(address)
             && interfaces.any(|index| !is_data_path(index) && oldest(index) == Some(address))
     }

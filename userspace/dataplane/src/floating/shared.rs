@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use shoal_routing::floating::Floating;
 use shoal_routing::driver::FloatingReport;
+use shoal_routing::floating::Floating;
 
 /// Between the first probes for two IPs, which would otherwise be one burst of ARP packets.
 pub(super) const STAGGER: Duration = Duration::from_millis(350);

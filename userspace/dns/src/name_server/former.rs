@@ -9,7 +9,9 @@ use std::{fs, io};
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::VERB;
+/// The hidden subcommand that must lead to [`main`]. Its first argument is a filter for the log,
+/// which goes to standard error with the level first. The second only identifies the node.
+pub const VERB: &str = "name-server";
 
 pub(super) fn kill(tasks_dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir("/proc")? {

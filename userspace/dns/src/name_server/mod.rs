@@ -35,13 +35,11 @@ use tokio::time::{Instant, sleep};
 use tracing::{Level, debug, warn};
 
 use self::channel::{Scope, Update};
+pub use self::former::VERB;
 use self::handover::Sockets;
 pub use self::handover::release;
 pub use self::process::main;
 
-/// The hidden subcommand that must lead to [`main`]. Its first argument is a filter for the log,
-/// which goes to standard error with the level first. The second only identifies the node.
-pub const VERB: &str = "name-server";
 /// First and longest delay before a server is started again. Clients wait for 5 s by default.
 const RESTART: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
 /// Ten times a task's. Not the maximum, because a task that floods its log or the name server

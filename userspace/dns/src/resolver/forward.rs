@@ -10,7 +10,7 @@ use hickory_server::server::Request;
 use tokio::net;
 use tokio::time::timeout;
 
-use super::serving;
+use super::wire;
 use crate::host_dns::HostDns;
 
 /// Servers that a question goes to, one after the other.
@@ -46,8 +46,8 @@ pub(super) async fn ask_each(servers: &[SocketAddr], request: &Request) -> Optio
 pub(super) async fn ask(server: SocketAddr, request: &Request) -> io::Result<Message> {
     if request.protocol() != Protocol::Udp {
         let mut stream = net::TcpStream::connect(server).await?;
-        serving::write(&mut stream, request.as_slice()).await?;
-        return read_reply(request, &serving::read(&mut stream, usize::MAX).await?);
+        wire::write(&mut stream, request.as_slice()).await?;
+        return read_reply(request, &wire::read(&mut stream, usize::MAX).await?);
     }
     let any = match server {
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use hickory_proto::op::{Message, Metadata, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Message, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::{PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_server::net::runtime::Time;
@@ -19,7 +19,7 @@ use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseI
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
 use shoal_api::{EngineNetworks, Task};
-use shoal_routing::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, Names};
+use shoal_routing::{NAME_SERVER_BEHIND_ENGINE, Names};
 use tokio::sync::{Semaphore, watch};
 
 use crate::host_dns::HostDns;
@@ -30,10 +30,13 @@ mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub(crate) mod serving;
+mod state;
 mod wire;
 
-/// Where a task finds it.
-pub const ADDRESS: Ipv4Addr = Ipv4Addr::from_octets(NAME_SERVER);
+pub(crate) use self::state::Resolver;
+pub use self::wire::ADDRESS;
+use self::wire::answer_to;
+
 /// Port of other name servers.
 const PORT: u16 = 53;
 
@@ -47,21 +50,6 @@ const WAITING_MAX: usize = 256;
 static WAITING_HERE: Semaphore = Semaphore::const_new(8_192);
 /// The most records of an answer: 64 KiB hold no more.
 const RECORDS_MAX: usize = 4_096;
-
-/// What a task's name server goes by.
-#[derive(Debug)]
-pub(crate) struct Resolver {
-    /// VNIs of the task's networks.
-    networks: Mutex<Arc<[u32]>>,
-    /// The task's stack, or empty.
-    stack: String,
-    names: watch::Receiver<Names>,
-    /// Whom it asks for everything else; the host's servers if there are none.
-    servers: Vec<SocketAddr>,
-    waiting: Semaphore,
-    /// The task has a default route from its engine, whatever its overlay networks allow.
-    pub(crate) is_routed: bool,
-}
 
 /// Whether a task needs a name server of its own: it is on a network with names, or the host asks
 /// others that tasks cannot reach.
@@ -224,14 +212,6 @@ impl RequestHandler for Resolver {
     ) -> ResponseInfo {
         wire::send(request, &self.answer(request).await, response_handle).await
     }
-}
-
-/// An answer that says nothing yet.
-fn answer_to(question: &Metadata) -> Message {
-    let mut answer = Message::response(question.id, question.op_code);
-    answer.metadata = Metadata::response_from_request(question);
-    answer.metadata.recursion_available = true;
-    answer
 }
 
 fn record(name: Name, address: IpAddr) -> Record {

@@ -19,15 +19,16 @@ use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use hickory_server::net::xfer::Protocol;
 use shoal_loops::{End, supervise};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use super::Resolver;
+use super::state::Resolver;
 use super::wire::QUERY_MAX;
+use super::wire::{read, write};
 
 /// Bytes that are kept of a question: enough to tell that it is too long.
 const KEPT_MAX: usize = QUERY_MAX + 1;
@@ -207,28 +208,4 @@ async fn converse(
 async fn next(mut from: OwnedReadHalf) -> (OwnedReadHalf, io::Result<Vec<u8>>) {
     let question = timeout(IDLE_TIMEOUT, read(&mut from, KEPT_MAX)).await;
     (from, question.unwrap_or_else(|late| Err(late.into())))
-}
-
-/// Reads a message behind its length, and discards all but its first `kept_max` bytes.
-pub(super) async fn read(
-    stream: &mut (impl AsyncRead + Unpin),
-    kept_max: usize,
-) -> io::Result<Vec<u8>> {
-    let length = usize::from(stream.read_u16().await?);
-    let mut message = vec![0; length.min(kept_max)];
-    stream.read_exact(&mut message).await?;
-    if length > kept_max {
-        let mut rest = stream.take((length - kept_max) as u64);
-        tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
-    }
-    Ok(message)
-}
-
-/// Writes a message behind its length.
-pub(super) async fn write(
-    stream: &mut (impl AsyncWrite + Unpin),
-    message: &[u8],
-) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }

@@ -246,8 +246,8 @@ async fn a_query_beyond_the_limits_is_refused_and_the_next_one_is_answered() {
     let mut stream = net::TcpStream::connect(server).await.unwrap();
     let socket = net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for (number, (asked, expected)) in cases.into_iter().enumerate() {
-        serving::write(&mut stream, &asked).await.unwrap();
-        let by_tcp = serving::read(&mut stream, usize::MAX).await.unwrap();
+        wire::write(&mut stream, &asked).await.unwrap();
+        let by_tcp = wire::read(&mut stream, usize::MAX).await.unwrap();
         socket.send_to(&asked, server).await.unwrap();
         let mut by_udp = [0; 512];
         let length = socket.recv(&mut by_udp).await.unwrap();
@@ -267,9 +267,9 @@ async fn a_slow_name_holds_up_no_other_on_its_connection() {
     let (server, _serving) = serve(resolver);
     let mut stream = net::TcpStream::connect(server).await.unwrap();
     for (id, name) in [(1, "elsewhere.example."), (2, "web.")] {
-        serving::write(&mut stream, &question(id, name).to_vec().unwrap()).await.unwrap();
+        wire::write(&mut stream, &question(id, name).to_vec().unwrap()).await.unwrap();
     }
-    let answer = serving::read(&mut stream, usize::MAX).await.unwrap();
+    let answer = wire::read(&mut stream, usize::MAX).await.unwrap();
     assert_eq!(Message::from_vec(&answer).unwrap().metadata.id, 2);
 }
 
@@ -296,13 +296,12 @@ async fn an_answer_to_another_question_is_passed_over() {
 async fn a_server_that_finishes_closes_a_connection_that_its_client_keeps_open() {
     let (server, running) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
     let mut stream = net::TcpStream::connect(server).await.unwrap();
-    serving::write(&mut stream, &question(1, "web.").to_vec().unwrap()).await.unwrap();
-    serving::read(&mut stream, usize::MAX).await.unwrap();
+    wire::write(&mut stream, &question(1, "web.").to_vec().unwrap()).await.unwrap();
+    wire::read(&mut stream, usize::MAX).await.unwrap();
     let finished = tokio::spawn(running.finish());
     // Shorter than the idle timeout.
     let deadline = std::time::Duration::from_secs(5);
-    let closed =
-        tokio::time::timeout(deadline, serving::read(&mut stream, usize::MAX)).await.unwrap();
+    let closed = tokio::time::timeout(deadline, wire::read(&mut stream, usize::MAX)).await.unwrap();
     assert_eq!(closed.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     drop(stream);
     finished.await.unwrap();

@@ -1,8 +1,11 @@
 //! Between bytes and the request handler: what `hickory-server` does only in its own listeners.
 
+use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use hickory_proto::op::Metadata;
 use hickory_proto::op::{Edns, Header, HeaderCounts, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::Record;
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder, BinEncoder};
@@ -12,9 +15,13 @@ use hickory_server::net::xfer::Protocol;
 use hickory_server::server::{Request, RequestHandler as _, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::{MessageResponse, MessageResponseBuilder};
 use parking_lot::Mutex;
+use shoal_routing::NAME_SERVER;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::{ADDRESS, Resolver, answer_to};
+use super::state::Resolver;
 
+/// Where a task finds it.
+pub const ADDRESS: Ipv4Addr = Ipv4Addr::from_octets(NAME_SERVER);
 /// The longest query, in bytes. The longest name with EDNS options and a signature needs less.
 pub(super) const QUERY_MAX: usize = 1_232;
 /// The most records of a query beside its question. Clients send at most EDNS, a signature, and an
@@ -139,4 +146,36 @@ impl ResponseHandler for Encoded {
         *self.bytes.lock() = Some(bytes);
         Ok(info)
     }
+}
+
+/// An answer that says nothing yet.
+pub(super) fn answer_to(question: &Metadata) -> Message {
+    let mut answer = Message::response(question.id, question.op_code);
+    answer.metadata = Metadata::response_from_request(question);
+    answer.metadata.recursion_available = true;
+    answer
+}
+
+/// Reads a message behind its length, and discards all but its first `kept_max` bytes.
+pub(super) async fn read(
+    stream: &mut (impl AsyncRead + Unpin),
+    kept_max: usize,
+) -> io::Result<Vec<u8>> {
+    let length = usize::from(stream.read_u16().await?);
+    let mut message = vec![0; length.min(kept_max)];
+    stream.read_exact(&mut message).await?;
+    if length > kept_max {
+        let mut rest = stream.take((length - kept_max) as u64);
+        tokio::io::copy(&mut rest, &mut tokio::io::sink()).await?;
+    }
+    Ok(message)
+}
+
+/// Writes a message behind its length.
+pub(super) async fn write(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &[u8],
+) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), message].concat()).await
 }

@@ -1,6 +1,6 @@
 //! The errors of reading an archive.
 
-use std::io::{self, Read, Seek as _};
+use std::io;
 
 /// Most that one entry may say of the next one; as in Go's reader.
 pub(super) const NOTE_MAX: u64 = 1 << 20;

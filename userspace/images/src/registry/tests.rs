@@ -6,6 +6,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use shoal_tests::images::{Layer, Registry, saved};
 use shoal_tests::needs_root;

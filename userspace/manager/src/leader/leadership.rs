@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::Instant as _;
 use parking_lot::Mutex;
 use shoal_api::JoinRequest;
 use shoal_control::Founding;

@@ -17,8 +17,8 @@ use shoal_api::{
 };
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use super::serve::{self, Unserved};
 use super::shared::Shared;

@@ -20,8 +20,9 @@ use tokio::time::timeout;
 
 use super::engine::{EngineError, patiently, pid};
 use super::host::MOUNTING;
+use super::node::{CONTAINER, Docker, Node};
 use super::starter::{self, Starter};
-use super::{CONTAINER, Docker, Node, image, image_volumes, spec};
+use super::{image, image_volumes, spec};
 use crate::container::files::{output, places};
 use crate::container::{self, etc};
 use crate::health;

@@ -12,8 +12,9 @@ use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig};
 use shoal_shim::logs::files::Limits;
 use tokio::time::Instant;
 
-use super::Node;
 use super::engine::EngineError;
+use super::node::Learned;
+use super::node::Node;
 
 /// The driver that keeps everything.
 const UNBOUNDED: &str = "json-file";
@@ -21,14 +22,6 @@ const MAX_SIZE: &str = "max-size";
 const MAX_FILE: &str = "max-file";
 /// How long an answer serves: an engine may be started anew with other settings.
 const CACHE_TTL: Duration = Duration::from_secs(60);
-
-/// What an engine is to be told where a service says something, or nothing.
-#[derive(Clone, Debug)]
-pub(super) struct Learned {
-    at: Instant,
-    said: Option<HostConfigLogConfig>,
-    told: Option<HostConfigLogConfig>,
-}
 
 impl Node {
     /// Makes a container, and bounds its output where nobody else does.

@@ -19,6 +19,7 @@ mod image;
 mod image_volumes;
 mod log_config;
 mod logs;
+mod node;
 mod spec;
 mod starter;
 mod userns;
@@ -35,58 +36,13 @@ use tokio::time::timeout;
 
 use self::attached::{AttachedController, Beginning, Connections};
 use self::controller::DockerController;
-use self::engine::{Engine, EngineError, Owner, patiently};
-use self::log_config::Learned;
+use self::engine::Engine;
+use self::node::{CONTAINER, Node};
+pub use self::node::{Docker, Options};
 use super::{Controller, Executor, Logs};
 
-/// File in a task's directory with what the engine was told. Only tasks of this executor have one.
-const CONTAINER: &str = "container.json";
 /// How long an engine may take to say that it is there.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// What the executor needs to know about its node.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The engine's socket.
-    pub socket: PathBuf,
-    /// Directory that holds one directory per task.
-    pub tasks_dir: PathBuf,
-    /// The daemon's directory, which tasks must not see.
-    pub state_dir: PathBuf,
-    /// Binary that is started with `shim` to give a container its secrets.
-    pub shim_exe: PathBuf,
-    /// This node's cluster, for the containers' labels.
-    pub cluster_id: String,
-    /// This node's id, for labels and for the tasks' environment.
-    pub node_id: String,
-    /// This node's name, for the tasks' environment.
-    pub node_name: String,
-    /// An image that is there is not asked for at its registry.
-    pub prefer_local: bool,
-}
-
-/// The executor.
-#[derive(Debug)]
-pub struct Docker {
-    node: Arc<Node>,
-    /// Ends with the executor.
-    chores: JoinSet<()>,
-}
-
-/// What all tasks share.
-#[derive(Debug)]
-struct Node {
-    options: Options,
-    engine: Engine,
-    /// What the engine says of its containers' output.
-    learned: Mutex<Option<Learned>>,
-    /// Held while an image's volumes may be filled: two tasks would do it at once.
-    populating: tokio::sync::Mutex<()>,
-    /// Containers of users that wait for their networks.
-    beginning: Beginning,
-    /// Those that have them.
-    connections: Connections,
-}
 
 impl Docker {
     /// An executor, whether or not the engine is there.
@@ -140,27 +96,6 @@ impl Executor for Docker {
     fn logs(&self, task_id: &str, options: &LogOptions) -> Logs {
         let dir = self.node.options.tasks_dir.join(task_id);
         logs::stream(self.node.engine.clone(), task_id, dir, options)
-    }
-}
-
-impl Options {
-    fn owner(&self) -> Owner {
-        Owner { cluster_id: self.cluster_id.clone(), node_id: self.node_id.clone() }
-    }
-}
-
-impl Node {
-    async fn sweep(&self) -> Result<(), EngineError> {
-        let owner = self.options.owner();
-        let containers = patiently(None, || self.engine.all_of(&owner)).await?;
-        for (container_id, task_id) in containers {
-            // A task's directory is there before its containers, and goes after them.
-            if !self.options.tasks_dir.join(&task_id).exists() {
-                tracing::info!(task.id = %task_id, %container_id, "removing an orphaned task container");
-                patiently(None, || self.engine.remove(&container_id)).await?;
-            }
-        }
-        Ok(())
     }
 }
 

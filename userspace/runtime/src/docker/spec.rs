@@ -15,7 +15,8 @@ use shoal_api::{
     BindPropagation, ContainerSpec, MountType as Kind, ResourceRequirements, Task, template,
 };
 
-use super::{Options, devices, starter};
+use super::node::Options;
+use super::{devices, starter};
 use crate::api_socket::{self, Socket};
 use crate::container::{etc, hostname, is_on_host, resource_variables};
 use crate::{ExecutorError, MemoryFile};

@@ -3,6 +3,7 @@
 //! It needs no agent, so it also serves while the node is locked or in no cluster.
 
 mod pieces;
+mod runtimes;
 mod stamps;
 mod transfer;
 
@@ -12,23 +13,13 @@ use futures::future::BoxFuture;
 use shoal_api::{CreateVolumeRequest, Finding, TaskSpec, Volume};
 use tokio::task::spawn_blocking;
 
+pub use self::runtimes::Runtimes;
 use super::docker::host::EngineHost;
 use super::findings::Findings;
 use super::mixed::{Runtime, runtime_for};
 use super::native::volumes::Store;
 pub use super::native::volumes::VolumeError;
 use super::{api_socket, kernel_settings, native};
-
-/// One host's runtimes.
-#[derive(Clone, Debug)]
-pub struct Runtimes {
-    state_dir: PathBuf,
-    store: Store,
-    /// Only where it runs new tasks: another engine's volumes are not the cluster's business.
-    engine: Option<EngineHost>,
-    /// The host's sockets that serve the whole Engine API.
-    api_sockets: Vec<PathBuf>,
-}
 
 impl Runtimes {
     /// With the daemon's settings. Deletes, in the background, what a crash has

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use shoal_api::{ExpectedCopy, StampOrder, Task, Volume, VolumeRef, VolumeStamp};
 use tokio::sync::watch;
 
-use super::Runtimes;
+use super::runtimes::Runtimes;
 use crate::mixed::{Runtime, runtime_of_task};
 use crate::native::volumes::{VolumeError, blocking, check_name, failed};
 use crate::stamp_file;

@@ -17,8 +17,8 @@ use shoal_images::volume::{Survey, pack, unpack};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::Runtimes;
 use super::pieces::{PIECE_BYTES, Reader, Writer};
+use super::runtimes::Runtimes;
 use crate::disk_usage::room_bytes;
 use crate::docker::host::{EngineHost, MOUNTING};
 use crate::native::volumes::{

@@ -15,6 +15,7 @@ mod limits;
 mod log_config;
 mod logs;
 mod mounts;
+mod options;
 mod runner;
 pub(crate) mod spec;
 pub(super) mod volumes;
@@ -30,7 +31,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use nix::sys::signal::Signal;
 use shoal_api::{ContainerSpec, HealthConfig, LogOptions, MountType, Reference, Task};
-use shoal_images::{Images, Login, Ready};
+use shoal_images::{Login, Ready};
 use shoal_shim::protocol::{self, CONFIG, Reply, Request, Source, Stage, VOLUMES};
 use tokio::sync::Mutex;
 
@@ -41,6 +42,8 @@ use self::client::Client;
 use self::launcher::Launcher;
 use self::limits::Limits;
 pub use self::log_config::CONTAINERS;
+pub use self::options::Options;
+use self::options::failed;
 pub use self::spec::is_directory;
 use self::volumes::Store;
 use super::container::image_volumes::{Place, place};
@@ -54,24 +57,6 @@ use crate::health;
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a shim may try to record its task's end. An anonymous volume may keep the disk full.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
-/// What the native executor needs to know about its node.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Directory that holds one directory per task.
-    pub tasks_dir: PathBuf,
-    /// The daemon's directory, which tasks must not see.
-    pub state_dir: PathBuf,
-    /// Binary whose `shim` subcommand is [`shoal_shim::main`].
-    pub shim_exe: PathBuf,
-    /// Directory in a cgroup version 2 tree that holds one cgroup per task.
-    pub cgroup_root: Option<PathBuf>,
-    /// What tasks run from.
-    pub images: Images,
-    /// This node's id, for the tasks' environment.
-    pub node_id: String,
-    /// This node's name, for the tasks' environment.
-    pub node_name: String,
-}
 
 /// The embedded executor.
 #[derive(Debug)]
@@ -415,8 +400,4 @@ impl From<protocol::Exit> for Exit {
         let error = exit.error.map(|error| format!("starting container failed: {error}"));
         Self { code: Some(exit.code), error, is_oom: false }
     }
-}
-
-fn failed(what: &str, error: &io::Error) -> ExecutorError {
-    ExecutorError(format!("{what}: {error}"))
 }

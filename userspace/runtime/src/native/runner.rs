@@ -14,8 +14,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::options::{Options, failed};
 use super::volumes::Store;
-use super::{Options, failed};
 use crate::{ExecutorError, Ran, Runner};
 
 /// Bytes of a command's output that are kept, as Docker keeps of a health check's.

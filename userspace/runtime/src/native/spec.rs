@@ -13,8 +13,9 @@ use shoal_api::{ContainerSpec, Privileges, SeccompMode, Task, template};
 use shoal_images::Ready;
 use shoal_shim::protocol::{self, Rlimit};
 
+use super::options::Options;
 use super::volumes::Mounted;
-use super::{Options, devices, log_config, mounts};
+use super::{devices, log_config, mounts};
 use crate::ExecutorError;
 use crate::container::devices::available;
 use crate::container::{etc, hostname, image_volumes, is_on_host, resource_variables};

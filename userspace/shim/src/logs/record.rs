@@ -7,8 +7,6 @@
 //! crash, is right again with the next line. The driver `json-file` has another form (`json.rs`);
 //! both are read here.
 
-use std::io::Write as _;
-
 use shoal_api::LogStream;
 
 /// Bytes of text in one record: a longer line is cut in pieces, as Docker cuts it.

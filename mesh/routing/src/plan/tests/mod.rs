@@ -1,10 +1,17 @@
 //! Plans, as they follow from assignments.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
 use shoal_api::{Affinity, PortConfig, Protocol, PublishMode};
+use shoal_api::{DenyList, RouteAddress, Task};
 use shoal_datapath::abi::{BY_CLIENT_ADDRESS, Client, RESTRICTED};
+use shoal_datapath::abi::{Frontend, Limit, Links, Slot};
 
 use super::*;
+use crate::Unhealthy;
 use crate::diff::Step;
+use crate::keys::address_bytes;
 use crate::keys::frontend_key;
 
 mod balancing;

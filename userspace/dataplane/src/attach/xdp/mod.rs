@@ -227,7 +227,7 @@ impl XdpNics {
     }
 
     /// Opens the root program, and has it call the data plane's.
-    fn root(&self, program: Option<&Mutex<Links>>) -> Result<XdpRoot, Cause> {
+    fn root(&self, program: Option<&Mutex<Links>>) -> Result<XdpRoot<'_>, Cause> {
         let program = program.map(|links| links.lock().xdp_program()).transpose()?;
         let mut root = XdpRoot::open(&self.pins)?;
         root.call(program.as_ref())?;

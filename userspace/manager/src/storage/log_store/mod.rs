@@ -23,7 +23,6 @@ use std::thread;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
-use prost::Message;
 use redb::Database;
 use shoal_loops::supervise_thread;
 use tokio::sync::{oneshot, watch};

@@ -6,6 +6,7 @@ use std::io;
 
 use openraft::EntryPayload;
 use openraft::storage::IOFlushed;
+use prost::Message as _;
 use tokio::sync::oneshot;
 
 use crate::consensus::types::Identity;

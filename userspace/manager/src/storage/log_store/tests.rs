@@ -1,5 +1,6 @@
 //! The log against openraft's own suite, restarts, and a disk that is full.
 
+use openraft::EntryPayload;
 use std::fs::OpenOptions;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};

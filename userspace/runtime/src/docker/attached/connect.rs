@@ -3,51 +3,24 @@
 //! A stopped container finds the change at its next start. For one that runs, the managers change
 //! its task, and the task's loop its interfaces; what that does not reach in time is taken back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 
 use futures::future::BoxFuture;
 use prost::Message;
 use shoal_api::{AttachRequest, ConnectContainerRequest, PrepareContainerRequest};
-use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{
-    ATTACH_TIMEOUT, AttachedContainers, DESIRED_NETWORKS, EngineError, LABEL, PrepareError,
-    RETRY_INTERVAL, Shared, attach_request,
+use super::EngineError;
+use super::shared::{
+    ATTACH_TIMEOUT, AttachedContainers, DESIRED_NETWORKS, LABEL, PrepareError, RETRY_INTERVAL,
+    Shared, attach_request,
 };
 use crate::task_files::{replace, usable_id};
 
 /// When a change has taken longer than [`ATTACH_TIMEOUT`].
 const TOO_LATE: &str = "IP address allocation timed out: check whether the subnet is exhausted, or \
                         restart the container";
-
-/// What running containers have, by their ids.
-#[derive(Debug, Default)]
-pub(in crate::docker) struct Connections(watch::Sender<BTreeMap<String, Connected>>);
-
-#[derive(Clone, Debug)]
-struct Connected {
-    task_id: String,
-    /// Their VNIs.
-    networks: BTreeSet<u32>,
-}
-
-impl Connections {
-    pub(super) fn put(&self, container: &str, task_id: &str, networks: &[u32]) {
-        let networks = networks.iter().copied().collect();
-        let connected = Connected { task_id: task_id.to_owned(), networks };
-        self.0.send_modify(|all| drop(all.insert(container.to_owned(), connected)));
-    }
-
-    pub(super) fn remove(&self, task_id: &str) {
-        self.0.send_modify(|all| all.retain(|_, it| it.task_id != task_id));
-    }
-
-    fn of(&self, container: &str) -> Option<Connected> {
-        self.0.borrow().get(container).cloned()
-    }
-}
 
 impl AttachedContainers {
     /// Puts a prepared container on one more network, or takes it from one.

@@ -10,19 +10,17 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use parking_lot::Mutex;
 use prost::Message;
 use shoal_api::dispatcher_client::DispatcherClient;
 use shoal_api::{
-    AttachRequest, ContainerSpec, EngineNetworks, ErrorReason, Failure, Mount, MountType,
-    PrepareContainerRequest, PrepareContainerResponse, Task, TaskSpec, id,
+    AttachRequest, ErrorReason, Failure, Mount, MountType, PrepareContainerRequest,
+    PrepareContainerResponse, Task, id,
 };
 use shoal_dns::resolver;
 use shoal_loops::{End, supervise};
@@ -30,7 +28,7 @@ use shoal_routing::Names;
 use shoal_transport::{Credentials, Dial, connect};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::engine::{EngineError, patiently};
@@ -40,111 +38,27 @@ use crate::{Controller, ExecutorError, Exit, MemoryFile, RunState};
 
 mod connect;
 mod hosts;
+mod pending;
+mod shared;
 
-pub(super) use connect::Connections;
+use self::pending::Waiting;
+pub(super) use self::pending::{Beginning, Connections};
+use self::shared::engine_networks;
+use self::shared::{
+    ATTACH_TIMEOUT, DESIRED_NETWORKS, LABEL, RETRY_INTERVAL, Serving, Shared, attach_request,
+};
+pub use self::shared::{AttachedContainers, PrepareError};
 
 /// Directory in the daemon's with one directory for each of them.
 pub const DIR: &str = "attached";
-/// File there with what was asked for.
-const DESIRED_NETWORKS: &str = "networks";
 /// File in the task's directory with the container's first process.
 const PID: &str = "attached.pid";
-/// Label with the key of a container's directory.
-const LABEL: &str = "shoal.attached";
-/// Length of an engine's short ids, which are the containers' host names.
-const SHORT_ID: usize = 12;
-
-/// How long the network of a container that begins may take, as in Docker.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a full network is retried: the managers may not know yet that a container has ended.
 const FULL_TIMEOUT: Duration = Duration::from_secs(2);
-/// After a call that could not be taken.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often directories are looked for whose container was removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// A container that is prepared may be made so much later: its image may still be pulled.
 const CREATE_TIMEOUT: Duration = Duration::from_hours(1);
-
-/// Why a container cannot have the networks that it is to have.
-#[derive(Debug, thiserror::Error)]
-pub enum PrepareError {
-    /// None of them is the cluster's.
-    #[error("network {name} not found")]
-    NotFound {
-        /// One of them.
-        name: String,
-    },
-    /// Some are neither the cluster's nor ones that the engine can add.
-    #[error(
-        "network {name} is not a cluster network: local networks must exist and be given when the container is created"
-    )]
-    Mixed {
-        /// One of those.
-        name: String,
-    },
-    /// It is for services only.
-    #[error(
-        "Could not attach to network {name}: network {name} not manually attachable: create it \
-         with --attachable"
-    )]
-    NotAttachable {
-        /// Its name.
-        name: String,
-    },
-    /// No container was prepared under this key.
-    #[error("the container's network configuration is missing: recreate it")]
-    Unknown,
-    /// It has that network, or not.
-    #[error("{0}")]
-    Connected(String),
-    /// The managers or the engine did not do their part for a container that runs.
-    #[error("the container's networks were not changed: {0}")]
-    Unchanged(String),
-    /// The directory cannot be written.
-    #[error("cannot prepare the container's networks: {0}")]
-    Files(#[from] io::Error),
-}
-
-/// A container that waits for its networks, and who wants to know when it has them.
-#[derive(Debug)]
-struct Waiting {
-    starter: Starter,
-    dir: PathBuf,
-    key: String,
-    begun: oneshot::Sender<()>,
-}
-
-/// Containers that wait, by their ids.
-#[derive(Debug, Default)]
-pub(super) struct Beginning(Mutex<BTreeMap<String, Waiting>>);
-
-/// Prepares containers, and answers them when they start; clones are the same one.
-#[derive(Clone, Debug)]
-pub struct AttachedContainers {
-    shared: Arc<Shared>,
-    prepared: mpsc::Sender<(String, UnixListener)>,
-    _serving: Arc<Serving>,
-}
-
-#[derive(Debug)]
-struct Serving(JoinHandle<()>);
-
-impl Drop for Serving {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
-#[derive(Debug)]
-struct Shared {
-    node: Arc<Node>,
-    names: watch::Receiver<Names>,
-    credentials: Credentials,
-    dial: Dial,
-    managers: watch::Receiver<Vec<String>>,
-    /// Held while a container's desired networks are changed.
-    connecting: tokio::sync::Mutex<()>,
-}
 
 impl AttachedContainers {
     /// Answers those that were prepared before, and those to come.
@@ -393,44 +307,6 @@ impl Shared {
             };
         }
         Err(ErrorReason::NoManagerReachable.error(format!("no manager answered: {reason}")))
-    }
-}
-
-fn engine_networks(request: &PrepareContainerRequest) -> EngineNetworks {
-    let most = request.local_networks.values().max();
-    most.and_then(|it| EngineNetworks::try_from(*it).ok()).unwrap_or_default()
-}
-
-/// Asks for a new task that gives the container with this id what it is to have.
-fn attach_request(id: &str, name: String, desired: PrepareContainerRequest) -> AttachRequest {
-    let engine_networks = engine_networks(&desired).into();
-    let short_id = || id.chars().take(SHORT_ID).collect();
-    let hostname = Some(desired.hostname).filter(|name| !name.is_empty());
-    let container = ContainerSpec {
-        hostname: hostname.unwrap_or_else(short_id),
-        dns: desired.dns,
-        ..ContainerSpec::default()
-    };
-    let spec = TaskSpec {
-        container: Some(container),
-        networks: desired.networks,
-        attached_container: id.to_owned(),
-        engine_networks,
-        ..TaskSpec::default()
-    };
-    AttachRequest { name, spec: Some(spec.into()), task_id: String::new() }
-}
-
-impl Beginning {
-    /// The container that was prepared under a key.
-    fn take_of(&self, key: &str) -> Option<Starter> {
-        let mut waiting = self.0.lock();
-        let id = waiting.iter().find(|(_, it)| it.key == key).map(|(id, _)| id.clone())?;
-        waiting.remove(&id).map(|waiting| waiting.starter)
-    }
-
-    fn pid(&self, id: &str) -> Option<u32> {
-        self.0.lock().get(id).map(|waiting| waiting.starter.pid)
     }
 }
 

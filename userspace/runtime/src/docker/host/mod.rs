@@ -1,5 +1,6 @@
 //! The Docker Engine apart from any task: its volumes, and what it would reject.
 
+mod staging;
 mod volumes;
 
 use std::collections::BTreeSet;
@@ -50,7 +51,7 @@ impl EngineHost {
             ..volume
         };
         let all = self.list(ListVolumesOptions::default()).await?.into_iter();
-        Ok(all.filter(|it| !volumes::is_staging(it)).map(describe).map(with_use).collect())
+        Ok(all.filter(|it| !staging::is_staging(it)).map(describe).map(with_use).collect())
     }
 
     /// A volume without its use.

@@ -6,19 +6,17 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bollard::models::{
-    ContainerSummary, ContainerSummaryStateEnum as State, Volume, VolumeCreateRequest,
-};
+use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State, VolumeCreateRequest};
 use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
 use shoal_images::volume::Labels;
 use tokio::time::{Instant, sleep};
 
 use super::EngineHost;
+use super::staging::STAGING;
+use super::staging::is_staging;
 use crate::docker::engine::{EngineError, TASK, patiently};
 use crate::native::volumes::{Users, VolumeError, is_leftover};
 
-/// The label of a staging volume, and the start of its name.
-const STAGING: &str = "shoal.import";
 /// For the engine to release the volumes of a container that it no longer lists.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -103,11 +101,6 @@ impl EngineHost {
         let listed = self.0.client().await?.list_containers(Some(options)).await;
         listed.map_err(|error| self.0.error(error))
     }
-}
-
-/// The label alone does not tell, since an archive can bring any.
-pub(super) fn is_staging(volume: &Volume) -> bool {
-    volume.name.starts_with(STAGING) && volume.labels.contains_key(STAGING)
 }
 
 fn volumes_of(container: &ContainerSummary) -> impl Iterator<Item = &str> {

@@ -8,7 +8,7 @@ use shoal_api::{ContainerSpec, Task, rfc3339, template};
 use shoal_images::Ready;
 use shoal_shim::logs::record::ATTRS_MAX;
 
-use super::LogOptions;
+use super::options::LogOptions;
 use crate::ExecutorError;
 
 /// Characters of a short id; Docker's.

@@ -6,6 +6,7 @@
 //! Source: moby, `daemon/logger`.
 
 mod identity;
+mod options;
 mod syslog;
 mod tag;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use shoal_shim::logs::files::{FILES_MAX, Limits};
 use shoal_shim::logs::{Address, Config, Entry, Format, Protocol, Receiver};
 
 use self::identity::Identity;
+use self::options::{LogOptions, boolean};
 use super::Options;
 use crate::ExecutorError;
 
@@ -165,44 +167,4 @@ fn journal(identity: &Identity, tag: String, attrs: BTreeMap<String, String>) ->
     fields.remove("");
     let addresses = vec![Address::Unixgram(JOURNAL.into())];
     Receiver { addresses, protocol: Protocol::Journal { fields } }
-}
-
-/// As Go's `strconv.ParseBool` reads it.
-fn boolean(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
-        "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
-        _ => Err("use true or false".into()),
-    }
-}
-
-/// A driver's options.
-struct LogOptions<'a>(&'a BTreeMap<String, String>);
-
-impl LogOptions<'_> {
-    fn only(&self, driver: &str, known: &[&str]) -> Result<(), ExecutorError> {
-        match self.0.keys().find(|name| !known.contains(&name.as_str())) {
-            Some(name) => Err(ExecutorError(format!(
-                "unknown log option {name:?} for the driver {driver}, which has {}",
-                known.join(", ")
-            ))),
-            None => Ok(()),
-        }
-    }
-
-    /// `None` for one that is missing or empty.
-    ///
-    /// * `parse` - its error says what would be right.
-    fn read<T>(
-        &self,
-        name: &str,
-        parse: impl FnOnce(&str) -> Result<T, String>,
-    ) -> Result<Option<T>, ExecutorError> {
-        let Some(value) = self.0.get(name).filter(|value| !value.is_empty()) else {
-            return Ok(None);
-        };
-        let invalid =
-            |why| ExecutorError(format!("invalid value for log option {name}: {value:?}: {why}"));
-        parse(value).map(Some).map_err(invalid)
-    }
 }

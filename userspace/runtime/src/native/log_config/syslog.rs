@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use shoal_api::escape;
 use shoal_shim::logs::{Address, Protocol, Receiver, Syslog, SyslogFormat, Tls};
 
-use super::LogOptions;
+use super::options::LogOptions;
 use crate::ExecutorError;
 
 /// Those that only this driver has.

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use shoal_images::remove_tree;
 use shoal_shim::protocol::{LAYER, VOLUMES};
 
-use super::{DATA, Store, VolumeError, blocking, entries, failed};
+use super::VolumeError;
+use super::layout::{DATA, Store, blocking, entries, failed};
 use crate::disk_usage::is_vacant;
 
 impl Store {

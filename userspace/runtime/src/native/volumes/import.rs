@@ -10,8 +10,9 @@ use shoal_images::remove_tree;
 use shoal_images::volume::Labels;
 
 use super::error::VolumeError;
+use super::layout::{DATA, Store, TRASH, failed};
 use super::metadata::Metadata;
-use super::{DATA, Store, TRASH, failed, make};
+use super::metadata::make;
 
 /// Tells this process's scratch names from those that a crash has left.
 static PROCESS: LazyLock<String> = LazyLock::new(|| format!("{:016x}", rand::random::<u64>()));

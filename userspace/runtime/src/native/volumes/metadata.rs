@@ -2,13 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
 use super::error::VolumeError;
-use super::{DATA, LOCAL};
+use super::layout::failed;
+use super::layout::{DATA, LOCAL};
+use crate::task_files::make_private;
 use crate::task_files::replace_durably;
 
 /// Its name in a volume's directory.
@@ -51,4 +56,24 @@ impl Metadata {
     pub(super) fn save(&self, dir: &Path) -> io::Result<()> {
         replace_durably(&dir.join(METADATA), &serde_json::to_vec_pretty(self)?)
     }
+}
+
+/// Creates what is missing of a volume's directory, and returns the directory of its files.
+///
+/// * `metadata` - none for a volume in a task's directory.
+pub(super) fn make(dir: &Path, metadata: Option<&Metadata>) -> Result<PathBuf, VolumeError> {
+    let data = dir.join(DATA);
+    let make = || {
+        make_private(dir)?;
+        if let Some(metadata) = metadata.filter(|_| !dir.join(METADATA).exists()) {
+            metadata.save(dir)?;
+        }
+        // Who is root in a task is nobody else there: others may enter.
+        match DirBuilder::new().mode(0o755).create(&data) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+            created => created,
+        }
+    };
+    make().map_err(|error| failed("create", dir, &error))?;
+    Ok(data)
 }

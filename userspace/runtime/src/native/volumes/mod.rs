@@ -10,6 +10,7 @@
 mod anonymous;
 mod error;
 mod import;
+mod layout;
 mod local;
 mod metadata;
 mod plugin;
@@ -18,9 +19,8 @@ mod tests;
 mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::UNIX_EPOCH;
@@ -30,14 +30,16 @@ use shoal_api::{CreateVolumeRequest, Mount, Volume};
 use shoal_images::remove_tree;
 use shoal_shim::protocol::VOLUMES;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-use tokio::task::spawn_blocking;
 
 pub(super) use self::anonymous::remove_scratch;
 pub use self::error::VolumeError;
 pub(crate) use self::import::{is_leftover, scratch_name, swap_in};
+use self::layout::{DATA, HELD, TRASH, entries};
+pub(crate) use self::layout::{LOCAL, Store, blocking, failed};
 use self::local::Backing;
 pub(super) use self::local::Mounted;
 pub(crate) use self::local::with_mounted;
+use self::metadata::make;
 use self::metadata::{METADATA, Metadata};
 use self::plugin::Plugin;
 pub(crate) use self::users::Users;
@@ -46,23 +48,8 @@ use crate::stamp_file;
 use crate::task_files::TASKS;
 use crate::task_files::{make_private, replace};
 
-/// The built-in driver.
-pub(crate) const LOCAL: &str = "local";
-/// A volume's files.
-const DATA: &str = "_data";
-/// In a task's directory: the names of the volumes that it holds.
-const HELD: &str = "volumes.json";
-/// Files that are being deleted or imported; among the volumes, which may have their own disk.
-const TRASH: &str = ".removed";
 /// Longest name of a directory in common file systems.
 const NAME_MAX: usize = 255;
-
-/// The volumes in one state directory.
-#[derive(Clone, Debug)]
-pub(crate) struct Store {
-    state_dir: PathBuf,
-    plugin_dirs: Vec<PathBuf>,
-}
 
 impl Store {
     pub(crate) fn new(state_dir: &Path) -> Self {
@@ -349,26 +336,6 @@ fn metadata_of(mount: &Mount) -> Metadata {
     }
 }
 
-/// Creates what is missing of a volume's directory, and returns the directory of its files.
-///
-/// * `metadata` - none for a volume in a task's directory.
-fn make(dir: &Path, metadata: Option<&Metadata>) -> Result<PathBuf, VolumeError> {
-    let data = dir.join(DATA);
-    let make = || {
-        make_private(dir)?;
-        if let Some(metadata) = metadata.filter(|_| !dir.join(METADATA).exists()) {
-            metadata.save(dir)?;
-        }
-        // Who is root in a task is nobody else there: others may enter.
-        match DirBuilder::new().mode(0o755).create(&data) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            created => created,
-        }
-    };
-    make().map_err(|error| failed("create", dir, &error))?;
-    Ok(data)
-}
-
 /// Names are directories' names: Docker's rule and words, except that one character suffices.
 pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     let first = name.starts_with(|c: char| c.is_ascii_alphanumeric());
@@ -383,21 +350,6 @@ pub(crate) fn check_name(name: &str) -> Result<(), VolumeError> {
     )))
 }
 
-fn entries(dir: &Path) -> impl Iterator<Item = String> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().into_string().ok())
-}
-
 fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     serde_json::from_slice(&fs::read(path).ok()?).ok()
-}
-
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
-) -> Result<T, VolumeError> {
-    spawn_blocking(work).await.map_err(|error| VolumeError::Failed(error.to_string()))?
-}
-
-pub(crate) fn failed(what: &str, path: &Path, error: &io::Error) -> VolumeError {
-    VolumeError::Failed(format!("{what} {}: {error}", path.display()))
 }

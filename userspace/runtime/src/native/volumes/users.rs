@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_shim::protocol::{CONFIG, Config, Source, VOLUMES};
 
-use super::{Store, read};
+use super::layout::Store;
+use super::read;
 use crate::native::client::Client;
 
 /// The tasks or containers that have or had one volume.
