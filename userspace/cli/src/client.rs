@@ -22,7 +22,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use crate::config::FromText;
 use crate::ssh::Destination;
 
 /// Answers of a large cluster are larger than tonic's 4 MiB.
@@ -50,8 +49,10 @@ pub enum Host {
     Ssh(Destination),
 }
 
-impl FromText for Host {
-    fn from_text(text: &str) -> Result<Self, String> {
+impl std::str::FromStr for Host {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
         match text.strip_prefix("unix://") {
             Some(path) => Ok(Self::Local(path.into())),
             None => Ok(Self::Ssh(text.parse()?)),

@@ -5,7 +5,7 @@
 //! wrong, as `docker` does.
 //!
 //! Verbs ask a daemon over its socket and know nothing of how it works. Whoever embeds this brings
-//! the one that `shoal daemon` runs; it is told by [`config`].
+//! the one that `shoal daemon` runs.
 
 // First, so that its `eprintln!` is that of all other modules.
 #[macro_use]
@@ -16,7 +16,6 @@ mod bench;
 mod client;
 mod cluster;
 mod completion;
-pub mod config;
 mod dashboard;
 mod deny;
 mod doctor;
@@ -67,10 +66,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use shoal_config::{self as config, Config, Environment};
 
 use client::Host;
 use cluster::{backup, ca, init, join, join_token, leave, restore, unlock, unlock_key, update};
-use config::{Config, Environment, FromText as _};
 pub use output::printable_json;
 use output::{say, sentence};
 use usage::Usage;
@@ -91,7 +90,7 @@ struct Cli {
     socket: Option<PathBuf>,
     /// Daemon to connect to, such as `ssh://USER@HOST:PORT`. Environment variable: SHOAL_HOST. Must
     /// precede the command.
-    #[arg(short = 'H', long, value_name = "URL", value_parser = Host::from_text)]
+    #[arg(short = 'H', long, value_name = "URL")]
     host: Option<Host>,
     /// Configuration file [default: /etc/shoal/shoal.toml if it exists]. Environment variable:
     /// SHOAL_CONFIG. Must precede the command, since `service create` has its own `--config`.
@@ -297,7 +296,7 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
     }
     let socket = || config::socket(cli.socket.clone(), cli.config.as_deref(), &env);
     let uses_variable = cli.host.is_none() && cli.socket.is_none();
-    let daemon = if uses_variable { env.read("SHOAL_HOST")? } else { cli.host };
+    let daemon = if uses_variable { env.read_with("SHOAL_HOST", str::parse)? } else { cli.host };
     let daemon = daemon.map_or_else(|| socket().map(Host::Local), Ok)?;
     // A verb waits for one answer after the other: one thread is enough and starts fastest.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 30] = [
+const TABLE: [(&str, &[&str]); 31] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -42,11 +42,13 @@ const TABLE: [(&str, &[&str]); 30] = [
     ),
     ("shoal-stack", &["shoal-api"]),
     ("shoal-docker-model", &["shoal-api"]),
+    ("shoal-config", &["shoal-api"]),
     // It asks daemons and holds nothing of theirs. The shim runs commands in tasks; of the datapath
     // it has the names of what is counted.
     (
         "shoal-cli",
         &[
+            "shoal-config",
             "shoal-stack",
             "shoal-metrics",
             "shoal-docker-model",
@@ -61,6 +63,7 @@ const TABLE: [(&str, &[&str]); 30] = [
     (
         "shoal-node",
         &[
+            "shoal-config",
             "shoal-cli",
             "shoal-metrics",
             "shoal-shim",

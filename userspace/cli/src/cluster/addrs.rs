@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::config::{Advertise, IpOrInterface, host_name};
+use shoal_config::{Advertise, IpOrInterface, host_name};
 
 /// Managers listen on 2377 unless told otherwise.
 const MANAGER_PORT: u16 = 2377;

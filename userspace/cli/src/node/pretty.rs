@@ -98,7 +98,6 @@ mod tests {
     use crate::cluster::fixtures::ROOT;
     use crate::inspect::spec;
     use crate::node::inspect::tests::manager;
-    use crate::parse;
 
     #[test]
     fn a_manager_is_laid_out_as_docker_does_it() {
@@ -129,8 +128,10 @@ Engine Version:\t\t0.1.0
 ";
         assert_eq!(text(&node), expected);
         node["Description"]["Engine"]["Labels"] = json!({ "disk": "ssd" });
-        node["Description"]["Resources"]["GenericResources"] =
-            spec::generic(&[parse::owned("GPU=UUID1").unwrap(), parse::owned("SSD=3").unwrap()]);
+        node["Description"]["Resources"]["GenericResources"] = spec::generic(&[
+            shoal_config::parse::owned("GPU=UUID1").unwrap(),
+            shoal_config::parse::owned("SSD=3").unwrap(),
+        ]);
         let configured = text(&node);
         assert!(configured.contains("\nGeneric Resources:\n GPU=UUID1\n SSD=3\n"), "{configured}");
         assert!(configured.ends_with("\nEngine Labels:\n - disk=ssd\n"), "{configured}");

@@ -1,10 +1,10 @@
 //! The page of the daemon's settings.
 
 use clap::Command;
+use shoal_config::SETTINGS;
 
 use super::commands::values;
 use super::markdown::{sentence, table, words};
-use crate::config::SETTINGS;
 
 const BEGIN: &str = "# Configuration
 

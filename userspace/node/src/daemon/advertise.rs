@@ -9,7 +9,7 @@ use ipnetwork::IpNetwork;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::SockaddrStorage;
-use shoal_cli::config::{Advertise, IpOrInterface};
+use shoal_config::{Advertise, IpOrInterface};
 
 use super::interfaces::{self, Kind};
 

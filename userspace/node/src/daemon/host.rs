@@ -10,7 +10,7 @@ use nix::sched::{CloneFlags, unshare};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteType};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use shoal_api::NodeDescription;
-use shoal_cli::config::{Config, Wireguard};
+use shoal_config::{Config, Wireguard};
 use shoal_dataplane::WireguardDriver;
 
 use super::advertise::source_towards;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use nix::net::if_::if_nametoindex;
-use shoal_cli::config::{Advertise, host_name};
+use shoal_config::{Advertise, host_name};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 

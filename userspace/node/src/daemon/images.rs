@@ -9,7 +9,7 @@ use shoal_api::{
     LoadedImage, Platform, PruneImagesRequest, PruneImagesResponse, PullImageRequest, PullProgress,
     Reference, RemoveImageRequest, RemoveImageResponse, ResolveImageRequest, ResolveImageResponse,
 };
-use shoal_cli::config::{Config, ImagePull};
+use shoal_config::{Config, ImagePull};
 use shoal_images::{ImageError, Known, Login, Progress, Removed, Stage};
 use shoal_loops::End;
 use tokio::sync::mpsc;

@@ -38,7 +38,7 @@ use std::thread;
 use std::time::Duration;
 
 use shoal_agent::executor::host::Runtimes;
-use shoal_cli::config::{Config, LogFormat, Xdp};
+use shoal_config::{Config, LogFormat, Xdp};
 use shoal_loops::supervise;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinHandle;

@@ -9,7 +9,7 @@ use std::{fmt, fs};
 use shoal_agent::Runtime;
 use shoal_agent::executor::docker::{self, Presence};
 use shoal_agent::executor::past;
-use shoal_cli::config::{Config, Runtime as Setting};
+use shoal_config::{Config, Runtime as Setting};
 use tracing::{info, warn};
 
 use super::state;
@@ -88,7 +88,7 @@ const fn name(runtime: Runtime) -> &'static str {
 mod tests {
     use std::os::unix::net::UnixListener;
 
-    use shoal_cli::config::{self, Environment, Flags};
+    use shoal_config::{self as config, Environment, Flags};
 
     use super::*;
 

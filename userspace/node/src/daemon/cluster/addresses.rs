@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::Context as _;
 use shoal_api::NodeAvailability;
-use shoal_cli::config::{Advertise, IpOrInterface};
+use shoal_config::{Advertise, IpOrInterface};
 use tracing::{info, warn};
 
 use super::Cluster;

@@ -293,7 +293,7 @@ fn has_expired(credentials: &Credentials) -> bool {
 #[cfg(test)]
 mod tests {
     use shoal_api::time::Timestamp;
-    use shoal_cli::config::{self, Environment, Flags};
+    use shoal_config::{self as config, Environment, Flags};
     use shoal_identity::{Csr, Identity, Root};
 
     use super::*;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use shoal_agent::{Agent, Kernel};
 use shoal_api::{JoinRequest, NodeSpec};
-use shoal_cli::config::{ImagePull, Replies, Xdp};
+use shoal_config::{ImagePull, Replies, Xdp};
 use shoal_dataplane::{Dataplane, Options, ReplyMode, XdpMode};
 use shoal_loops::{End, supervise};
 use shoal_manager::{Manager, Vault};

@@ -32,8 +32,8 @@ use shoal_api::{
     FindTaskResponse, ListOwnTasksRequest, ListOwnTasksResponse, NodeDescription, NodeRole, Task,
     VolumeReport,
 };
-use shoal_cli::config::Config;
 use shoal_cli::sentence::sentence;
+use shoal_config::Config;
 use shoal_images::Images;
 use shoal_manager::{Manager, Vault};
 use shoal_transport::Credentials;

@@ -14,6 +14,7 @@ use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
 use shoal_agent::TunnelHandler;
 use shoal_agent::executor::api_socket::Socket;
+use shoal_config::Config;
 use shoal_engine_api::{ForOthers, ForTls};
 use shoal_loops::{End, supervise};
 use shoal_shim::exec::{Exec, Streams};
@@ -24,7 +25,6 @@ use tracing::info;
 use self::remote::Remote;
 use self::task_sockets::TaskSocket;
 use super::sockets::{DoorError, LocalSocket};
-use shoal_cli::config::Config;
 
 /// The open socket.
 pub struct EngineApi {
@@ -209,7 +209,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     use super::*;
-    use shoal_cli::config::{Environment, Flags, load};
+    use shoal_config::{Environment, Flags, load};
 
     /// With an engine's socket in the directory, at `engine.sock`.
     fn bind(dir: &Path, name: Option<&str>, group: &str) -> anyhow::Result<Option<EngineApi>> {

@@ -16,8 +16,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use shoal_cli::config::Config;
 use shoal_cli::http_server::{self, Authenticated, host_address};
+use shoal_config::Config;
 use shoal_loops::End;
 use shoal_metrics::{CLASSIC_CONTENT_TYPE, classic};
 use subtle::ConstantTimeEq as _;
@@ -198,7 +198,7 @@ fn response(status: StatusCode, kind: &'static str, body: String) -> Response<Fu
 
 #[cfg(test)]
 mod tests {
-    use shoal_cli::config::{Environment, Flags, load};
+    use shoal_config::{Environment, Flags, load};
 
     use super::*;
 

@@ -143,7 +143,7 @@ fn the_file_of_the_package_names_every_setting_with_its_default() {
         let (_dir, path) = with_file(text);
         load(Flags::default(), None, Some(&path), &Environment(&nothing)).unwrap()
     };
-    let text = include_str!("../../../../packaging/shoal.toml");
+    let text = include_str!("../../../packaging/shoal.toml");
     let default = read(text);
     assert_eq!(default, read(""), "all of it is commented out");
     // Words have a space behind their `#`, settings have none.

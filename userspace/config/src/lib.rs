@@ -1,7 +1,7 @@
 //! Configuration of the daemon and the CLI. In order of precedence: flags, `SHOAL_*` variables, one
 //! TOML file, the defaults.
 //!
-//! The only module that reads the environment. Nothing here touches the network or the kernel:
+//! The only crate that reads the environment. Nothing here touches the network or the kernel:
 //! what has to be found out on the machine (addresses, the cgroup mount) stays `None` and is looked
 //! up in `daemon::host`.
 
@@ -14,6 +14,7 @@ mod file;
 mod flows;
 mod list;
 mod offers;
+pub mod parse;
 mod setting;
 mod size;
 mod sources;
@@ -24,12 +25,9 @@ use std::time::Duration;
 
 use ipnetwork::IpNetwork;
 
-use crate::parse;
-
 pub use address::{Advertise, IpOrInterface, host_name};
 pub use choices::{ImagePull, LogFormat, Replies, Runtime, Wireguard, Xdp};
 pub use environment::Environment;
-pub(crate) use environment::FromText;
 pub use error::ConfigError;
 pub use offers::Offers;
 pub use setting::Setting;

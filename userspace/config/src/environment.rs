@@ -64,11 +64,15 @@ impl Environment<'_> {
         Environment(&|name| std::env::var_os(name))
     }
 
-    /// An empty variable counts as one that is not set.
+    /// Parses a variable. An empty one counts as not set.
     ///
     /// # Errors
     /// It does not parse.
-    pub fn read<T: FromText>(&self, variable: &str) -> Result<Option<T>, ConfigError> {
+    pub fn read_with<T>(
+        &self,
+        variable: &str,
+        parse: fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, ConfigError> {
         let Some(value) = (self.0)(variable).filter(|value| !value.is_empty()) else {
             return Ok(None);
         };
@@ -78,6 +82,10 @@ impl Environment<'_> {
             message,
         };
         let text = value.to_str().ok_or_else(|| error("expected UTF-8".to_owned()))?;
-        T::from_text(text).map(Some).map_err(error)
+        parse(text).map(Some).map_err(error)
+    }
+
+    pub(crate) fn read<T: FromText>(&self, variable: &str) -> Result<Option<T>, ConfigError> {
+        self.read_with(variable, T::from_text)
     }
 }
