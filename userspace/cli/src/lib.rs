@@ -13,11 +13,11 @@ mod output;
 
 mod address;
 mod bench;
-mod client;
 mod cluster;
 mod completion;
 mod dashboard;
 mod deny;
+mod dial_stdio;
 mod doctor;
 mod each;
 mod events;
@@ -25,7 +25,6 @@ mod exec;
 mod firewall;
 mod flows;
 pub mod http_server;
-mod human;
 mod image;
 mod info;
 mod inspect;
@@ -37,20 +36,14 @@ mod metrics;
 mod migrate;
 mod network;
 mod node;
-mod node_api;
-mod node_runtime;
 mod overview;
 mod parse;
 mod partial_file;
-mod preflight;
-mod propagation;
 mod publish;
 mod reference;
 mod responder;
 mod secret;
-pub mod sentence;
 mod service;
-mod ssh;
 mod stack;
 mod task;
 mod template;
@@ -66,9 +59,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use shoal_client::{Client, Host};
 use shoal_config::{self as config, Config, Environment};
 
-use client::Host;
 use cluster::{backup, ca, init, join, join_token, leave, restore, unlock, unlock_key, update};
 pub use output::printable_json;
 use output::{say, sentence};
@@ -301,7 +294,7 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
     // A verb waits for one answer after the other: one thread is enough and starts fastest.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let client = client::Client::new(daemon);
+        let client = Client::new(daemon, |notice| eprintln!("{notice}"));
         match cli.verb {
             Verb::Init(args) => init::run(&client, *args).await,
             Verb::Join(args) => join::run(&client, args).await,
@@ -330,7 +323,7 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Image(verb) => image::run(&client, verb).await,
             Verb::Login(args) => login::log_in(&client, args).await,
             Verb::Logout(registry) => login::log_out(&registry),
-            Verb::DialStdio => ssh::relay(&socket()?).await,
+            Verb::DialStdio => dial_stdio::relay(&socket()?).await,
             Verb::Secret(verb) => secret::secret(&client, verb).await,
             Verb::Config(verb) => secret::config(&client, verb).await,
             Verb::Events(args) => events::run(&client, args).await,

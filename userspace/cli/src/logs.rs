@@ -1,30 +1,20 @@
 //! `shoal service logs` and `shoal task logs`: tasks' output as it comes, each line with its task.
-//!
-//! Following goes on through a change of leader: each task's newest line is remembered, and the new
-//! stream goes on behind it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Write};
-use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, LogStream, Node, Shared, SubscribeLogsRequest, Task,
-    TaskSpec, escape,
+    LogMessage, LogOptions, LogSelector, LogStream, Node, Shared, Task, TaskSpec, escape,
 };
+use shoal_client::Client;
+use shoal_client::logs::Logs;
+use shoal_docker_model::human::{now_ns, rfc3339};
 use shoal_docker_model::resolve::{ResolveError, resolve};
 use shoal_docker_model::time;
-use tokio::time::{Instant, sleep};
-use tonic::Code;
 
-use super::client::Client;
-use super::human::{now_ns, rfc3339};
 use super::listing::short;
 
-/// How long a cluster may be without a leader while its logs are followed.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Between two tries to go on.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Bytes of one line that are held back until the line is whole.
 const LINE_MAX: usize = 1 << 20;
 
@@ -97,27 +87,16 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     if let Some(warning) = readable(&spec, args.raw)? {
         eprintln!("warning: {warning}");
     }
-    let mut options =
+    let options =
         LogOptions { follow: args.follow, tail: args.tail.0, since_ns, ..LogOptions::default() };
     let mut shown = Shown { args: &args, names: Names::default(), pending: BTreeMap::new() };
-    let mut newest: BTreeMap<String, u64> = BTreeMap::new();
-    let mut answered = Instant::now();
-    loop {
-        let outcome = read(client, &selector, &options, &mut shown, &mut newest).await;
-        if outcome.opened {
-            answered = Instant::now();
+    let mut logs = Logs::subscribe(client, selector, options).await?;
+    while let Some(batch) = logs.next().await? {
+        if !batch.warning.is_empty() {
+            eprintln!("warning: {}", escape::terminal(&batch.warning));
         }
-        match outcome.end {
-            Ok(()) => break,
-            Err(status)
-                if args.follow && passes(&status) && answered.elapsed() < LEADER_TIMEOUT => {}
-            Err(status) => return Err(status.into()),
-        }
-        sleep(RETRY_INTERVAL).await;
-        // Each task goes on behind its newest line; of one that gave none, all is new.
-        if let Some(oldest) = newest.values().min() {
-            options.since_ns = options.since_ns.max(*oldest);
-            options.tail = None;
+        for message in batch.messages {
+            shown.take(client, message).await?;
         }
     }
     shown.flush()
@@ -157,56 +136,6 @@ async fn selector(client: &Client, name: &str) -> anyhow::Result<(LogSelector, T
     }
 }
 
-/// How one stream went.
-struct Outcome {
-    /// A manager served it, if only with silence.
-    opened: bool,
-    end: Result<(), tonic::Status>,
-}
-
-async fn read(
-    client: &Client,
-    selector: &LogSelector,
-    options: &LogOptions,
-    shown: &mut Shown<'_>,
-    newest: &mut BTreeMap<String, u64>,
-) -> Outcome {
-    let mut opened = false;
-    let end = async {
-        let unreachable = |error: anyhow::Error| tonic::Status::unavailable(format!("{error:#}"));
-        let request = SubscribeLogsRequest {
-            selector: Some(selector.clone()),
-            options: Some(options.clone()),
-        };
-        let mut logs = client.logs().await.map_err(unreachable)?;
-        let mut lines = logs.subscribe(request).await?.into_inner();
-        opened = true;
-        let before = newest.clone();
-        while let Some(piece) = lines.message().await? {
-            if !piece.warning.is_empty() {
-                eprintln!("warning: {}", escape::terminal(&piece.warning));
-            }
-            for message in piece.messages {
-                let task_id = message.context.clone().unwrap_or_default().task_id;
-                if before.get(&task_id).is_some_and(|seen| message.timestamp_ns <= *seen) {
-                    continue;
-                }
-                let seen = newest.entry(task_id).or_default();
-                *seen = message.timestamp_ns.max(*seen);
-                shown.take(client, message).await.map_err(unreachable)?;
-            }
-        }
-        Ok(())
-    };
-    let end = end.await;
-    Outcome { opened, end }
-}
-
-/// Managers that elect a leader have one again soon.
-fn passes(status: &tonic::Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Unknown | Code::Cancelled)
-}
-
 /// What is printed, and what of it waits for the rest of its line.
 struct Shown<'a> {
     args: &'a Args,
@@ -235,7 +164,8 @@ impl Shown<'_> {
             line.data.push(b'\n');
         }
         if !self.args.raw || self.args.details {
-            self.names.look_up(client, &context.task_id).await?;
+            // During an election the line has no names, which is better than losing it.
+            self.names.look_up(client, &context.task_id).await.ok();
         }
         self.print(&line)
     }

@@ -1,8 +1,8 @@
 //! `shoal metrics`.
 
 use shoal_api::MetricsRequest;
+use shoal_client::{Client, needs_upgrade};
 
-use crate::client::{Client, needs_upgrade};
 use crate::say;
 
 /// Prints this node's metrics.

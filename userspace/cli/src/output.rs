@@ -27,10 +27,7 @@ static KEEPS_CONTROLS: AtomicBool = AtomicBool::new(false);
 
 /// An error with its causes on one line; what the daemon answered in its own words.
 pub fn sentence(error: &anyhow::Error) -> String {
-    lines(&match error.downcast_ref::<tonic::Status>() {
-        Some(status) => format!("Error response from daemon: {}", status.message()),
-        None => crate::sentence::sentence(error),
-    })
+    lines(&shoal_client::error::describe(error))
 }
 
 /// Escapes text that has its own layout. A certificate or a config may end its lines with CR LF,

@@ -7,8 +7,8 @@ use shoal_api::{
     DropSample, HistoryPoint, NodeOverview, OverviewResponse, Scaling, ServiceOverview,
     TaskOverview, TaskState, Usage,
 };
+use shoal_docker_model::human::rfc3339;
 
-use crate::human::rfc3339;
 use crate::publish;
 
 /// All of it.

@@ -3,8 +3,7 @@
 use shoal_api::CheckTunnelRequest;
 use shoal_api::constraint::abridged;
 use shoal_api::escape::terminal;
-
-use crate::client::Client;
+use shoal_client::Client;
 
 /// The failures between this node and the others, each with its remedy. A daemon of an older
 /// release has no such test.

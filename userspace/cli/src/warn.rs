@@ -17,3 +17,10 @@ pub fn print(warnings: impl IntoIterator<Item = impl AsRef<str>>) {
         }
     }
 }
+
+/// Prints warnings that may end with a command, and therefore get no period.
+pub fn print_each(warnings: Vec<String>) {
+    for warning in warnings {
+        eprintln!("WARNING: {warning}");
+    }
+}

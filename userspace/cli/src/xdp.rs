@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use shoal_api::escape::terminal;
 use shoal_api::xdp::Forwarded;
 use shoal_api::{InfoRequest, InfoResponse, NicHook, NicReport, StartXdpRequest};
+use shoal_client::{Client, needs_upgrade};
 
-use crate::client::{Client, needs_upgrade};
 use crate::say;
 
 /// Verbs of `shoal xdp`.

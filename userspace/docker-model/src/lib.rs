@@ -20,6 +20,7 @@ mod endpoint;
 mod error;
 mod files;
 pub mod filter;
+pub mod human;
 mod json;
 mod mount;
 mod network;

@@ -1,14 +1,10 @@
 //! The daemon's gRPC services, as the endpoints ask them.
 
-use shoal_api::control_client::ControlClient;
-use shoal_api::images_client::ImagesClient;
-use shoal_api::local_client::LocalClient;
-use shoal_api::logs_client::LogsClient;
-use shoal_api::runtime_client::RuntimeClient;
-use shoal_api::{
-    Cluster, FindRequest, GetClusterRequest, InfoRequest, InfoResponse, ListNodesResponse,
-    ListRequest, ListServicesResponse, ListTasksRequest, LocalState, Network, NodeRole, Task,
-};
+use std::ops::Deref;
+use std::path::PathBuf;
+
+use shoal_api::{FindRequest, InfoResponse, LocalState, NodeRole};
+use shoal_client::Client;
 use shoal_docker_model::resolve::{Named, position};
 use tonic::service::Routes;
 
@@ -16,14 +12,11 @@ use crate::engine::Engine;
 use crate::error::Error;
 use crate::execs::{Enter, Execs};
 
-/// Answers of a large cluster are larger than tonic's 4 MiB.
-const MESSAGE_BYTES_MAX: usize = 256 << 20;
-
 /// Where everything is asked; clones share it.
 #[derive(Clone)]
 pub struct Daemon {
-    /// The daemon's own, called without a connection.
-    pub services: Routes,
+    /// Calls the daemon's services without a connection.
+    pub client: Client,
     /// Of this host, for what is no business of the cluster; `None` asks nobody.
     pub engine: Option<Engine>,
     /// Makes further processes in tasks.
@@ -35,45 +28,10 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// The cluster.
-    pub fn control(&self) -> ControlClient<Routes> {
-        ControlClient::new(self.services.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// This node.
-    pub fn local(&self) -> LocalClient<Routes> {
-        LocalClient::new(self.services.clone())
-    }
-
-    /// Tasks' output.
-    pub fn logs(&self) -> LogsClient<Routes> {
-        LogsClient::new(self.services.clone())
-    }
-
-    /// This node's images.
-    pub fn images(&self) -> ImagesClient<Routes> {
-        ImagesClient::new(self.services.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// This node's volumes and dry runs.
-    pub fn runtime(&self) -> RuntimeClient<Routes> {
-        RuntimeClient::new(self.services.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
-    }
-
-    /// What this node is.
-    pub async fn info(&self) -> Result<InfoResponse, Error> {
-        Ok(self.local().info(InfoRequest {}).await?.into_inner())
-    }
-
-    /// The cluster, without its secrets but with its join tokens.
-    pub async fn cluster(&self) -> Result<Cluster, Error> {
-        let answer = self.control().get_cluster(GetClusterRequest {}).await?.into_inner();
-        answer.cluster.ok_or_else(|| Error::unexpected("cluster"))
-    }
-
-    /// All services with the numbers of their tasks, in one order.
-    pub async fn services(&self) -> Result<ListServicesResponse, Error> {
-        Ok(self.control().list_services(ListRequest {}).await?.into_inner())
+    /// * `engine` - the socket of this host's Docker Engine.
+    pub fn new(services: Routes, engine: Option<PathBuf>, enter: Enter) -> Self {
+        let (client, engine) = (Client::in_process(services), engine.map(Engine::new));
+        Self { client, engine, enter, execs: Execs::default(), is_for_others: false }
     }
 
     /// The object that a word means.
@@ -88,28 +46,16 @@ impl Daemon {
             return Ok(Vec::new());
         }
         let request = FindRequest { kind: T::KIND.into(), words };
-        let found = self.control().find(request).await?.into_inner().objects;
+        let found = self.control().await?.find(request).await?.into_inner().objects;
         Ok(found.into_iter().filter_map(T::of).collect())
     }
+}
 
-    /// All nodes, who leads, and whom the leader reaches.
-    pub async fn nodes(&self) -> Result<ListNodesResponse, Error> {
-        Ok(self.control().list_nodes(ListRequest {}).await?.into_inner())
-    }
+impl Deref for Daemon {
+    type Target = Client;
 
-    /// Tasks of these services and nodes, by their ids; all where nothing is named.
-    pub async fn tasks(
-        &self,
-        service_ids: Vec<String>,
-        node_ids: Vec<String>,
-    ) -> Result<Vec<Task>, Error> {
-        let request = ListTasksRequest { service_ids, node_ids, with_forwarders: false };
-        Ok(self.control().list_tasks(request).await?.into_inner().tasks)
-    }
-
-    /// All networks.
-    pub async fn networks(&self) -> Result<Vec<Network>, Error> {
-        Ok(self.control().list_networks(ListRequest {}).await?.into_inner().networks)
+    fn deref(&self) -> &Client {
+        &self.client
     }
 }
 

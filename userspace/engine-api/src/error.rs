@@ -9,6 +9,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 use shoal_api::ErrorReason;
+use shoal_client::error::sentence;
+use shoal_client::preflight::ApiBypass;
 use shoal_docker_model::resolve::ResolveError;
 use tonic::Code;
 
@@ -99,6 +101,19 @@ impl From<tonic::Status> for Error {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self { status, message }
+    }
+}
+
+impl From<anyhow::Error> for Error {
+    /// Converts an error of the client library.
+    fn from(error: anyhow::Error) -> Self {
+        match error.downcast::<tonic::Status>() {
+            Ok(status) => status.into(),
+            Err(error) if error.is::<ApiBypass>() => Self::bad(error),
+            Err(error) => {
+                Self { status: StatusCode::INTERNAL_SERVER_ERROR, message: sentence(&error) }
+            }
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 //! Each line is a frame: one byte for the stream, three of nothing, four for the length. A
 //! terminal's output comes without frames.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -13,11 +12,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, LogStream, ReadOwnLogsRequest, Service,
-    SubscribeLogsRequest, SubscribeLogsResponse, Task, TaskSpec, escape,
+    LogMessage, LogOptions, LogSelector, LogStream, Service, SubscribeLogsResponse, Task, TaskSpec,
+    escape,
 };
+use shoal_client::logs::Logs;
 use shoal_docker_model::time;
-use tonic::{Code, Status, Streaming};
 
 use crate::daemon::Daemon;
 use crate::error::Error;
@@ -29,9 +28,6 @@ use crate::version::Version;
 const TROUBLE: u8 = 3;
 /// First version whose clients know a stream with frames by its name.
 const NAMED: Version = Version(42);
-/// Managers that elect a leader have one again soon: who follows output goes on then.
-const AGAIN: Duration = Duration::from_millis(500);
-const TRIES: usize = 60;
 /// How long a line may take from its task to here.
 const LATE: Duration = Duration::from_millis(500);
 /// Bytes of warnings that are held until the stream ends. Workers write some of them.
@@ -55,7 +51,8 @@ pub async fn of_service(
     let task = service.spec.and_then(|spec| spec.task).unwrap_or_default();
     let selector = LogSelector { service_ids: vec![service.id.clone()], ..LogSelector::default() };
     let style = Style::new(&query, &task, service.id);
-    Ok(Reading::subscribe(&daemon, selector, options(&query)?, style).await?.respond(version))
+    let logs = Logs::subscribe(&daemon, selector, options(&query)?).await?;
+    Ok(Reading::new(logs, query.is_true("follow"), style).respond(version))
 }
 
 pub async fn of_task(
@@ -114,53 +111,18 @@ pub fn stream_kind(is_framed: bool, version: Version) -> &'static str {
 }
 
 struct Reading {
-    daemon: Daemon,
-    /// `None` for output that comes from this node.
-    selector: Option<LogSelector>,
-    options: LogOptions,
+    logs: Logs,
+    follows: bool,
     /// The stream ends before the first line that is younger.
     until_ns: Option<u64>,
-    lines: Streaming<SubscribeLogsResponse>,
-    /// Time of each task's newest line.
-    newest: BTreeMap<String, u64>,
-    /// The same when the stream began again: what comes once more is left out.
-    seen: BTreeMap<String, u64>,
     style: Style,
     /// Told at the end, since a client stops reading at the first.
     warnings: String,
 }
 
 impl Reading {
-    fn new(
-        daemon: &Daemon,
-        lines: Streaming<SubscribeLogsResponse>,
-        options: LogOptions,
-        style: Style,
-    ) -> Self {
-        Self {
-            daemon: daemon.clone(),
-            selector: None,
-            options,
-            until_ns: None,
-            lines,
-            newest: BTreeMap::new(),
-            seen: BTreeMap::new(),
-            style,
-            warnings: String::new(),
-        }
-    }
-
-    async fn subscribe(
-        daemon: &Daemon,
-        selector: LogSelector,
-        options: LogOptions,
-        style: Style,
-    ) -> Result<Self, Error> {
-        let selector = Some(selector);
-        let request =
-            SubscribeLogsRequest { selector: selector.clone(), options: Some(options.clone()) };
-        let lines = daemon.logs().subscribe(request).await?.into_inner();
-        Ok(Self { selector, ..Self::new(daemon, lines, options, style) })
+    fn new(logs: Logs, follows: bool, style: Style) -> Self {
+        Self { logs, follows, until_ns: None, style, warnings: String::new() }
     }
 
     async fn of(
@@ -171,18 +133,15 @@ impl Reading {
         source: Source,
     ) -> Result<Self, Error> {
         let style = Style::new(query, &task.spec.unwrap_or_default(), task.service_id);
-        match source {
-            Source::Node => {
-                let request =
-                    ReadOwnLogsRequest { task_id: task.id, options: Some(options.clone()) };
-                let lines = daemon.local().read_own_logs(request).await?.into_inner();
-                Ok(Self::new(daemon, lines, options, style))
-            }
+        let follows = options.follow;
+        let logs = match source {
+            Source::Node => Logs::local(daemon, task.id, options).await?,
             Source::Managers => {
                 let selector = LogSelector { task_ids: vec![task.id], ..LogSelector::default() };
-                Self::subscribe(daemon, selector, options, style).await
+                Logs::subscribe(daemon, selector, options).await?
             }
-        }
+        };
+        Ok(Self::new(logs, follows, style))
     }
 
     fn respond(self, version: Version) -> Response {
@@ -198,12 +157,12 @@ impl Reading {
     }
 
     /// The next message; none when a task that is followed has been silent beyond the end.
-    async fn message(&mut self) -> Result<Option<SubscribeLogsResponse>, Status> {
-        let Some(until_ns) = self.until_ns.filter(|_| self.options.follow) else {
-            return self.lines.message().await;
+    async fn message(&mut self) -> anyhow::Result<Option<SubscribeLogsResponse>> {
+        let Some(until_ns) = self.until_ns.filter(|_| self.follows) else {
+            return self.logs.next().await;
         };
         let left = Duration::from_nanos(until_ns.saturating_sub(time::now()));
-        tokio::time::timeout(left + LATE, self.lines.message()).await.unwrap_or(Ok(None))
+        tokio::time::timeout(left + LATE, self.logs.next()).await.unwrap_or(Ok(None))
     }
 
     /// The next piece, and whether there may be more.
@@ -214,7 +173,7 @@ impl Reading {
                 let until_ns = self.until_ns.unwrap_or(u64::MAX);
                 let is_due = |line: &&LogMessage| line.timestamp_ns <= until_ns;
                 for line in answer.messages.iter().filter(is_due) {
-                    self.take(line, &mut piece);
+                    self.style.write(line, &mut piece);
                 }
                 if !answer.warning.is_empty() {
                     self.warn(&answer.warning);
@@ -222,9 +181,8 @@ impl Reading {
                 answer.messages.last().is_none_or(|line| is_due(&line))
             }
             Ok(None) => false,
-            Err(status) if self.passes(&status) && self.again().await => true,
-            Err(status) => {
-                self.warn(status.message());
+            Err(error) => {
+                self.warn(&Error::from(error).message);
                 false
             }
         };
@@ -234,43 +192,11 @@ impl Reading {
         (piece.into(), goes_on)
     }
 
-    fn take(&mut self, line: &LogMessage, piece: &mut Vec<u8>) {
-        let task = line.context.as_ref().map(|of| of.task_id.clone()).unwrap_or_default();
-        if self.seen.get(&task).is_none_or(|seen| line.timestamp_ns > *seen) {
-            self.newest.insert(task, line.timestamp_ns);
-            self.style.write(line, piece);
-        }
-    }
-
     fn warn(&mut self, warning: &str) {
         let room = WARNINGS_MAX.saturating_sub(self.warnings.len());
         if room > 0 {
             self.warnings.extend([escape::truncated(&escape::terminal(warning), room), "\n"]);
         }
-    }
-
-    /// Whether the output goes on, and only its way here was lost.
-    fn passes(&self, status: &Status) -> bool {
-        let lost = [Code::Unavailable, Code::Aborted, Code::Cancelled, Code::Unknown];
-        self.selector.is_some() && self.options.follow && lost.contains(&status.code())
-    }
-
-    /// Subscribes anew, from the oldest line that may be missing.
-    async fn again(&mut self) -> bool {
-        if let Some(oldest) = self.newest.values().min() {
-            (self.options.since_ns, self.options.tail) = (*oldest, None);
-        }
-        let options = Some(self.options.clone());
-        let request = SubscribeLogsRequest { selector: self.selector.clone(), options };
-        for _ in 0..TRIES {
-            tokio::time::sleep(AGAIN).await;
-            if let Ok(lines) = self.daemon.logs().subscribe(request.clone()).await {
-                self.lines = lines.into_inner();
-                self.seen = self.newest.clone();
-                return true;
-            }
-        }
-        false
     }
 }
 

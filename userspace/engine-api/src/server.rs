@@ -13,10 +13,13 @@ use axum::response::IntoResponse as _;
 use axum::{Extension, Router, middleware};
 use bytes::Bytes;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use shoal_client::Client;
+use shoal_proxy::Connection;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -29,11 +32,11 @@ use tracing::{debug, warn};
 use crate::daemon::Daemon;
 use crate::disconnect::Disconnect;
 use crate::drain::ReadToEnd;
-use crate::engine::Engine;
 use crate::error::Error;
-use crate::execs::{Enter, Execs};
+use crate::execs::Enter;
 use crate::peer::{PEER, Peer};
 use crate::quota::{self, Quotas};
+use crate::routes::grpc::Switch;
 use crate::stall::{IsStream, Watched};
 use crate::{read_only, routes, version};
 
@@ -111,8 +114,7 @@ pub async fn serve_tasks(
 }
 
 fn router(services: Routes, engine: Option<PathBuf>, enter: Enter) -> Router {
-    let (engine, execs) = (engine.map(Engine::new), Execs::default());
-    routes::all(Daemon { services, engine, enter, execs, is_for_others: false })
+    routes::all(Daemon::new(services, engine, enter))
 }
 
 /// * `admit` - the routes for a client; `None` refuses it.
@@ -176,28 +178,34 @@ impl ForTls {
 /// It is theirs only as far as `routes::for_others` goes: a manager commands this node's tasks
 /// and volumes, and not its engine.
 #[derive(Clone)]
-pub struct ForOthers(Router);
+pub struct ForOthers(Router, Client);
 
 impl ForOthers {
     /// With what [`serve`] has.
     #[must_use]
     pub fn new(services: Routes, engine: PathBuf, enter: Enter) -> Self {
-        let engine = Some(Engine::new(engine));
-        let execs = Execs::default();
-        let daemon = Daemon { services, engine, enter, execs, is_for_others: true };
-        Self(routes::for_others(daemon))
+        let daemon = Daemon { is_for_others: true, ..Daemon::new(services, Some(engine), enter) };
+        Self(routes::for_others(daemon.clone()), daemon.client)
     }
 
-    /// Answers one until it goes away.
-    ///
-    /// * `gone` - is cancelled when it has.
-    pub async fn answer(
+    /// Serves one tunnel until its user goes away.
+    pub fn answer(self, user: Connection) -> BoxFuture<'static, ()> {
+        let gone = user.gone();
+        self.serve(user, gone).boxed()
+    }
+
+    /// * `gone` - is cancelled when the user has gone away.
+    pub(crate) async fn serve(
         self,
         user: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         gone: CancellationToken,
     ) {
-        let router = self.0.layer(Extension(Disconnect(gone)));
+        let switch = Switch::default();
+        let router = self.0.layer(Extension(Disconnect(gone))).layer(Extension(switch.clone()));
         converse(router, user, CancellationToken::new()).await;
+        if let Err(error) = switch.serve(self.1).await {
+            debug!(%error, "a gRPC client on another node disconnected");
+        }
     }
 }
 

@@ -64,7 +64,13 @@ pub async fn disk_usage(daemon: &Daemon) -> Result<Vec<Value>, Error> {
 }
 
 async fn all(daemon: &Daemon, sizes: bool) -> Result<Vec<Volume>, Error> {
-    Ok(daemon.runtime().list_volumes(ListVolumesRequest { sizes }).await?.into_inner().volumes)
+    Ok(daemon
+        .runtime()
+        .await?
+        .list_volumes(ListVolumesRequest { sizes })
+        .await?
+        .into_inner()
+        .volumes)
 }
 
 /// Each volume with the reason why it is in use, if it is.
@@ -75,7 +81,7 @@ async fn judged(
     let cluster = match ClusterView::without_managers(&daemon.info().await?) {
         Some(view) => view,
         None => match timeout(VIEW_TIMEOUT, daemon.services()).await {
-            Ok(Ok(listed)) => ClusterView::Known { services: listed.services },
+            Ok(Ok(services)) => ClusterView::Known { services },
             _ => ClusterView::Unavailable,
         },
     };
@@ -133,7 +139,7 @@ async fn create(
         labels: body.labels.unwrap_or_default(),
         options: body.driver_opts.unwrap_or_default(),
     };
-    let volume = daemon.runtime().create_volume(request).await?.into_inner().volume;
+    let volume = daemon.runtime().await?.create_volume(request).await?.into_inner().volume;
     Ok(json(StatusCode::CREATED, &object(&volume.ok_or_else(|| Error::unexpected("volume"))?)))
 }
 
@@ -155,7 +161,7 @@ async fn remove(
             )));
         }
     };
-    match daemon.runtime().remove_volume(RemoveVolumeRequest { name, even_if_idle }).await {
+    match daemon.runtime().await?.remove_volume(RemoveVolumeRequest { name, even_if_idle }).await {
         Ok(_) => Ok(StatusCode::NO_CONTENT),
         Err(status) => match status.code() {
             Code::NotFound if query.is_true("force") => Ok(StatusCode::NO_CONTENT),
@@ -182,7 +188,7 @@ async fn prune(
         if volume.is_prunable(named_too) && is_chosen {
             let request =
                 RemoveVolumeRequest { name: volume.name.clone(), even_if_idle: volume.idle };
-            match daemon.runtime().remove_volume(request).await {
+            match daemon.runtime().await?.remove_volume(request).await {
                 Ok(_) => {
                     reclaimed += volume.bytes.unwrap_or_default();
                     removed.push(volume.name);

@@ -14,7 +14,6 @@ use axum::http::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use axum::response::Response;
 use serde_json::Value;
 use shoal_api::escape;
-use shoal_proxy::Connection;
 use shoal_proxy::response::{self, ResponseError, deadline};
 
 use crate::daemon::Daemon;
@@ -63,7 +62,7 @@ impl Worker<'_> {
             message: format!("node {} does not respond: try again", self.node_id),
         };
         // The leader gives up on a node that does not take the connection.
-        let connection = Connection::open(self.daemon.services.clone(), self.node_id).await?;
+        let connection = self.daemon.tunnel(self.node_id).await?;
         let line = Line::greet(connection).await.ok_or_else(silent)?;
         let response = tokio::select! {
             response = line.pass(request) => response.ok_or_else(silent)?,

@@ -5,6 +5,7 @@
 //! from drawing commands to itself.
 
 pub mod frames;
+pub mod grpc;
 pub mod response;
 pub mod target;
 

@@ -15,11 +15,22 @@ const WHOLE: &str = "test(=mesh::every_host_answers_for_every_task_and_scaling_i
 /// Each module of cluster tests, and what it is about: a change reaches it if its path has one of
 /// these in it. A test holds the list complete.
 const MODULES: &[(&str, &[&str])] = &[
-    ("api_socket", &["userspace/engine-api/", "userspace/proxy/"]),
+    ("api_socket", &["userspace/engine-api/", "userspace/proxy/", "userspace/client/"]),
     ("bench", &["cli/src/bench", "cli/src/responder"]),
     ("causes", &["userspace/node/", "doctor", "allocator"]),
     ("copy", &["shim/src/copy", "engine-api/src/native/archive", "routes/archive"]),
-    ("remote", &["cli/src/ssh", "cli/src/client", "login", "daemon/user", "leader/users"]),
+    (
+        "remote",
+        &[
+            "dial_stdio",
+            "client/src/ssh",
+            "client/src/host",
+            "client/src/client",
+            "login",
+            "daemon/user",
+            "leader/users",
+        ],
+    ),
     ("crowd", &["ebpf/"]),
     ("database", &["mesh/control/", "volume"]),
     ("docker", &["agent/src/executor/docker", "engine-api/src/engine", "lab/engine"]),
@@ -90,8 +101,13 @@ const MANAGERS: &[&str] =
     &["mesh/control/", "mesh/identity/", "userspace/manager/", "userspace/transport/"];
 const RUNTIME: &[&str] =
     &["userspace/agent/", "userspace/shim/", "userspace/images/", "userspace/proxy/"];
-const CLIENTS: &[&str] =
-    &["userspace/cli/", "userspace/docker-model/", "userspace/engine-api/", "userspace/stack/"];
+const CLIENTS: &[&str] = &[
+    "userspace/cli/",
+    "userspace/client/",
+    "userspace/docker-model/",
+    "userspace/engine-api/",
+    "userspace/stack/",
+];
 /// The reference, beside what the binary says.
 const REFERENCE: &str = "test(=the_reference_is_what_the_binary_says)";
 /// What every crate is built by.

@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 31] = [
+const TABLE: [(&str, &[&str]); 32] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -43,11 +43,13 @@ const TABLE: [(&str, &[&str]); 31] = [
     ("shoal-stack", &["shoal-api"]),
     ("shoal-docker-model", &["shoal-api"]),
     ("shoal-config", &["shoal-api"]),
+    ("shoal-client", &["shoal-api", "shoal-docker-model", "shoal-proxy", "shoal-stack"]),
     // It asks daemons and holds nothing of theirs. The shim runs commands in tasks; of the datapath
     // it has the names of what is counted.
     (
         "shoal-cli",
         &[
+            "shoal-client",
             "shoal-config",
             "shoal-stack",
             "shoal-metrics",
@@ -59,10 +61,11 @@ const TABLE: [(&str, &[&str]); 31] = [
             "shoal-api",
         ],
     ),
-    ("shoal-engine-api", &["shoal-docker-model", "shoal-proxy", "shoal-api"]),
+    ("shoal-engine-api", &["shoal-client", "shoal-docker-model", "shoal-proxy", "shoal-api"]),
     (
         "shoal-node",
         &[
+            "shoal-client",
             "shoal-config",
             "shoal-cli",
             "shoal-metrics",

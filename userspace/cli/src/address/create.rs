@@ -8,10 +8,10 @@ use shoal_api::{
     AddressSpec, Announce, CreateAddressRequest, RemoveAddressRequest, Words as _, address,
     validate,
 };
+use shoal_client::{Client, needs_upgrade};
 use tokio::time::{Instant, sleep};
 
 use super::standing::Reports;
-use crate::client::{Client, needs_upgrade};
 use crate::{parse, say};
 
 /// Nodes probe for two seconds, and report every two.

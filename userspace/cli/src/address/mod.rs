@@ -6,11 +6,11 @@ mod standing;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use shoal_api::{Address, PortConfig, RemoveAddressRequest, Task};
+use shoal_api::{Address, RemoveAddressRequest, Task};
+use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 
 use self::standing::Reports;
-use crate::client::Client;
 use crate::each::each;
 use crate::inspect::formatted;
 use crate::listing::{Format, Listing, Output, short};
@@ -133,31 +133,6 @@ async fn rm(client: &Client, words: &[String]) -> anyhow::Result<()> {
         Ok(())
     })
     .await
-}
-
-/// Warns of ports on addresses that no node is known to have. The managers know only one or two of
-/// each node's, so it may be right all the same.
-pub async fn warn_of_unknown(client: &Client, ports: &[PortConfig]) {
-    let mut unknown: Vec<_> =
-        ports.iter().filter_map(PortConfig::ip).filter(|ip| !ip.is_loopback()).collect();
-    if unknown.is_empty() {
-        return;
-    }
-    let (Ok(addresses), Ok(nodes)) = (client.addresses().await, client.nodes().await) else {
-        return;
-    };
-    unknown.sort_unstable();
-    unknown.dedup();
-    for ip in unknown {
-        if !addresses.iter().flat_map(Address::ips).any(|it| it == ip)
-            && !nodes.iter().any(|node| node.is_at(ip))
-        {
-            eprintln!(
-                "WARNING: {ip} is not a floating IP, so only a node that has this address serves \
-                 it. To make it one: shoal address create NAME {ip}"
-            );
-        }
-    }
 }
 
 /// Floating IPs that nobody announces, one sentence each.

@@ -6,8 +6,7 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 use shoal_api::{Address, Announce, FloatingReport, FloatingState, Node, NodeState, Task};
-
-use crate::client::Client;
+use shoal_client::Client;
 
 /// Each node's reports.
 pub struct Reports(Vec<(Node, Vec<FloatingReport>)>);
@@ -37,7 +36,9 @@ impl Reports {
     /// What the daemon answered.
     pub async fn fetch(client: &Client) -> anyhow::Result<Self> {
         let (mut nodes, mut kernels) = (client.nodes().await?, client.kernels().await?);
-        nodes.sort_by(|one, other| crate::human::natural(one.hostname(), other.hostname()));
+        nodes.sort_by(|one, other| {
+            shoal_docker_model::human::natural(one.hostname(), other.hostname())
+        });
         kernels.retain(|it| it.kernel.as_ref().is_some_and(|kernel| !kernel.floating.is_empty()));
         let with_reports = |node: Node| {
             let own = kernels.iter_mut().find(|it| it.node_id == node.id);

@@ -6,8 +6,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use shoal_api::Protocol;
+use shoal_docker_model::human::parse_duration;
 
-use crate::human::parse_duration;
 use crate::listing::Format;
 
 /// Flags of `shoal bench`.

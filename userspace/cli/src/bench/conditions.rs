@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use shoal_api::{KernelReport, Node, escape};
+use shoal_client::Client;
 
 use super::cpu;
-use crate::client::Client;
 
 /// Share of a host's CPU time from which other work distorts the figures.
 const BUSY: f64 = 0.25;

@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use futures::future::join_all;
 use shoal_api::{HostSample, NodeOverview, OverviewRequest, Page};
+use shoal_client::Client;
 
 use super::figures::float;
 use super::load::{Load, Target, Workload};
 use super::meter::{Progress, apart};
-use crate::client::Client;
 
 /// How long the load of one path lasts at most.
 pub const LOAD_MAX: Duration = Duration::from_secs(15);

@@ -5,10 +5,11 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use shoal_docker_model::human::go_duration;
+
 use super::load::Workload;
 use super::report;
 use super::run::Run;
-use crate::human::go_duration;
 
 const HIDDEN: &str = "[hidden]";
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use shoal_api::escape;
+use shoal_client::Client;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -13,7 +14,6 @@ use super::figures::Figure;
 use super::hooks::{History, Phase};
 use super::meter::apart;
 use super::run::{Kind, Run};
-use crate::client::Client;
 
 /// How often the nodes' reports are read. XDP on demand stays on or off for longer than this.
 const REPORT_POLL: Duration = Duration::from_secs(1);

@@ -30,9 +30,9 @@ pub use self::args::Args;
 use self::load::Load;
 use self::run::Run;
 use self::servers::Servers;
-use crate::client::Client;
 use crate::listing::{Format, Output};
 use crate::say;
+use shoal_client::Client;
 
 /// Measures and prints. The temporary services are removed however it ends.
 ///

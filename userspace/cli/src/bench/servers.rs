@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use shoal_api::{CreateServiceRequest, Node, Protocol, RemoveServiceRequest, Service, TaskState};
+use shoal_client::Client;
+use shoal_docker_model::human::now_ns;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-use crate::client::Client;
-use crate::human::now_ns;
 use crate::service::create;
 
 /// Its value is the Unix time, in seconds, after which no run uses the service.

@@ -7,6 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use shoal_api::{Node, NodeState, PortConfig, Protocol, Service, TaskState, single_ports};
+use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 
 use super::args::{Args, Port};
@@ -15,7 +16,6 @@ use super::load::{self, Load, Target, Workload};
 use super::meter::apart;
 use super::run::{Kind, Run, address_of};
 use super::udp;
-use crate::client::Client;
 
 /// Nodes with tasks that are watched and listed.
 const SERVERS_MAX: usize = 8;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail, ensure};
 use futures::TryStreamExt as _;
 use shoal_api::{BackupRequest, text};
+use shoal_client::Client;
 
 use super::key;
-use crate::client::Client;
 use crate::partial_file::{Partial, already};
 use crate::say;
 

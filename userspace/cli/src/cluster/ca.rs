@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use shoal_api::{CaSpec, Cluster, UpdateClusterRequest};
+use shoal_client::Client;
 use shoal_docker_model::document::Roots;
 
 use super::rotation::{Progress, RotationStatus};
 use super::spec::CaFlags;
 use super::{change, init, pem};
-use crate::client::Client;
 use crate::{Usage, parse, say};
 
 /// How often progress is asked for, as Docker asks.

@@ -4,8 +4,7 @@
 //! change is made again on what is there now.
 
 use shoal_api::{Cluster, ClusterSpec, UpdateClusterRequest};
-
-use crate::client::{Client, out_of_sequence};
+use shoal_client::{Client, out_of_sequence};
 
 /// Writers that take turns with others give up after so many lost races.
 const ATTEMPTS: usize = 20;

@@ -10,9 +10,9 @@ use shoal_api::escape::terminal;
 use shoal_api::{
     InfoRequest, InfoResponse, PeerState, Way, WayState, WireguardInfo, WireguardPeer,
 };
+use shoal_client::Client;
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
 use crate::{firewall, tunnel_test};
 
 /// How long the others may take to answer. Where all is well they do within milliseconds; one whose

@@ -6,9 +6,9 @@ use anyhow::{bail, ensure};
 use shoal_api::constraint::abridged;
 use shoal_api::escape::terminal;
 use shoal_api::{Cluster, Encrypt, Encryption, EncryptionPhase, NodeState};
+use shoal_client::Client;
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
 use crate::output::sentence;
 use crate::say;
 

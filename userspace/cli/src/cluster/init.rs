@@ -2,11 +2,11 @@
 //! manager, or a restored backup, holds.
 
 use shoal_api::{ClusterSpec, Encrypt, InitRequest, InitResponse, NodeAvailability, SigningCa};
+use shoal_client::Client;
 
 use super::spec::SpecFlags;
 use super::waiting::with_progress;
 use super::{Availability, addrs, encryption, key, pem};
-use crate::client::Client;
 use crate::{Usage, say};
 
 /// Flags of `shoal init`.

@@ -1,10 +1,10 @@
 //! `shoal join`: makes this node a member of a cluster. The token decides as what.
 
 use shoal_api::{ErrorReason, JoinClusterRequest, NodeAvailability, NodeRole};
+use shoal_client::Client;
 
 use super::waiting::with_progress;
 use super::{Availability, addrs, connectivity};
-use crate::client::Client;
 use crate::{Usage, firewall, say};
 
 /// Flags and arguments of `shoal join`.

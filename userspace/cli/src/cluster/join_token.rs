@@ -1,9 +1,8 @@
 //! `shoal join-token`: what newcomers present, and a new one instead.
 
-use shoal_api::InfoRequest;
+use shoal_client::Client;
 
 use super::{change, token};
-use crate::client::Client;
 use crate::{Usage, say};
 
 /// Flags and arguments of `shoal join-token`.
@@ -47,7 +46,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         say(&format!("{token}\n"));
         return Ok(());
     }
-    let own = client.local().await?.info(InfoRequest {}).await?.into_inner();
+    let own = client.info().await?;
     let listed = client.list_nodes().await?;
     let addr_of = |id: &str| {
         let node = listed.nodes.iter().find(|node| node.id == id)?;

@@ -1,8 +1,8 @@
 //! `shoal leave`: this node is no longer a member.
 
 use shoal_api::LeaveRequest;
+use shoal_client::Client;
 
-use crate::client::Client;
 use crate::say;
 
 /// Flags of `shoal leave`.

@@ -6,12 +6,12 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use shoal_api::{RestoreRequest, RestoreResponse};
+use shoal_client::Client;
+use shoal_docker_model::human::rfc3339;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{backup, key};
-use crate::client::Client;
-use crate::human::rfc3339;
 use crate::say;
 
 /// Bytes of one message: far below gRPC's limit of 4 MiB, and few enough to be in memory twice.

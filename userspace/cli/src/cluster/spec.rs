@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use shoal_api::Words as _;
 use shoal_api::{CaSpec, ClusterSpec, Encrypt, ExternalCa, RaftSpec};
+use shoal_docker_model::human::parse_duration;
 
 use super::pem;
-use crate::human::parse_duration;
 
 /// What `init` and `update` may set.
 #[derive(clap::Args, Debug, Default)]

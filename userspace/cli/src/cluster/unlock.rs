@@ -3,17 +3,17 @@
 //! The key comes from the terminal or from stdin, never from the command line, where other users
 //! of the host could read it.
 
-use shoal_api::{InfoRequest, LocalState, UnlockRequest};
+use shoal_api::{LocalState, UnlockRequest};
+use shoal_client::Client;
 
 use super::key;
-use crate::client::Client;
 
 /// Asks for the key, but only where one is needed, and hands it to the daemon.
 ///
 /// # Errors
 /// The node is not locked, or what the daemon answered.
 pub async fn run(client: &Client) -> anyhow::Result<()> {
-    let info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+    let info = client.info().await?;
     needed(info.state())?;
     let unlock_key = key::read("Enter unlock key: ")?;
     client.local().await?.unlock(UnlockRequest { unlock_key }).await?;

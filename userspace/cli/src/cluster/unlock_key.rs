@@ -2,9 +2,9 @@
 
 use anyhow::Context as _;
 use shoal_api::GetUnlockKeyRequest;
+use shoal_client::Client;
 
 use super::{change, key};
-use crate::client::Client;
 use crate::say;
 
 /// Flags of `shoal unlock-key`.

@@ -2,10 +2,10 @@
 
 use ipnetwork::IpNetwork;
 use shoal_api::deny_list;
+use shoal_client::Client;
 
 use super::spec::SpecFlags;
 use super::{addrs, change, encryption, key, unlock_key};
-use crate::client::Client;
 use crate::{Usage, deny, say};
 
 /// Flags of `shoal update`.

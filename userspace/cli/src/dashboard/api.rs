@@ -1,20 +1,20 @@
 //! What the dashboard's page may read. None of it has a secret, a variable or a command line.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use shoal_api::{
-    InfoRequest, LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey,
-    SubscribeLogsRequest, Words as _, escape,
+    LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey, Words as _,
+    escape,
 };
+use shoal_client::Client;
+use shoal_client::logs::Logs;
+use shoal_docker_model::human::rfc3339;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::events::{self, Events};
-use crate::client::Client;
-use crate::human::rfc3339;
 use crate::network::doctor;
 use crate::overview;
 
@@ -34,15 +34,14 @@ const FINDINGS_FOR: Duration = Duration::from_secs(15);
 type Query = BTreeMap<String, String>;
 
 pub struct Api {
-    client: Arc<Client>,
+    client: Client,
     events: watch::Receiver<Events>,
     findings: Mutex<Option<(Instant, Value)>>,
 }
 
 impl Api {
     pub fn start(client: Client) -> Self {
-        let client = Arc::new(client);
-        Self { events: events::follow(Arc::clone(&client)), client, findings: Mutex::default() }
+        Self { events: events::follow(client.clone()), client, findings: Mutex::default() }
     }
 
     /// `None` if there is no such call.
@@ -92,7 +91,7 @@ impl Api {
         findings.sort_by_cached_key(|it| (it["State"] == "ok", it["Node"].to_string()));
         let all = findings.len();
         findings.truncate(ROWS_MAX as usize);
-        let info = self.client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let info = self.client.info().await?;
         let encryption = info.wireguard.map(|mut wireguard| {
             wireguard
                 .peers
@@ -112,15 +111,11 @@ impl Api {
         let (mut lines, mut warning) = (Vec::new(), String::new());
         if !task_ids.is_empty() {
             let tail = Some((LOG_LINES / task_ids.len()).max(20) as u64);
-            let request = SubscribeLogsRequest {
-                selector: Some(LogSelector { task_ids, ..LogSelector::default() }),
-                options: Some(LogOptions { tail, ..LogOptions::default() }),
-            };
-            let mut pieces = self.client.logs().await?.subscribe(request).await?.into_inner();
+            let selector = LogSelector { task_ids, ..LogSelector::default() };
+            let options = LogOptions { tail, ..LogOptions::default() };
+            let mut logs = Logs::subscribe(&self.client, selector, options).await?;
             let deadline = Instant::now() + LOG_TIMEOUT;
-            while let Some(piece) =
-                timeout_at(deadline, pieces.message()).await.unwrap_or(Ok(None))?
-            {
+            while let Some(piece) = timeout_at(deadline, logs.next()).await.unwrap_or(Ok(None))? {
                 lines.extend(piece.messages.iter().map(|it| (it.timestamp_ns, line(it))));
                 // After each piece: a node may send more than it was asked for.
                 lines.sort_by_key(|(time, _)| *time);

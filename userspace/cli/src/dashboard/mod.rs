@@ -23,11 +23,11 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use shoal_api::SummaryRequest;
+use shoal_client::{Client, needs_upgrade};
 use tokio::net::TcpListener;
 
 use self::api::Api;
 use self::guard::Guard;
-use crate::client::{Client, needs_upgrade};
 use crate::http_server::{self, Authenticated};
 use crate::{say, sentence};
 

@@ -6,9 +6,8 @@ use anyhow::Result;
 use ipnetwork::IpNetwork;
 use shoal_api::Node;
 use shoal_api::access::{banned_nodes_warning, hostnames};
-
-use crate::client::Client;
-use crate::propagation::unconfirmed;
+use shoal_client::Client;
+use shoal_client::propagation::unconfirmed;
 
 /// The warnings about entries that were just added to the cluster's deny list.
 pub(super) async fn warnings(client: &Client, added: &BTreeSet<IpNetwork>) -> Result<Vec<String>> {

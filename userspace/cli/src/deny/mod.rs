@@ -12,9 +12,9 @@ use ipnetwork::IpNetwork;
 use shoal_api::deny_list::Lists;
 use shoal_api::features::Feature;
 use shoal_api::limits::MOST_DENIED;
-use shoal_api::{DenyList, ListRequest, UpdateDenyListRequest, deny_list, suggest, text};
+use shoal_api::{UpdateDenyListRequest, deny_list, suggest, text};
+use shoal_client::{Client, needs_upgrade};
 
-use crate::client::{Client, needs_upgrade};
 use crate::listing::{Listing, Output};
 use crate::service::feature_gate;
 use crate::{say, sentence, warn};
@@ -101,7 +101,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         }
         Verb::Replace { list, networks } => replace(client, &list, &networks.read()?).await?,
         Verb::Clear { list } => {
-            let lists = lists(client).await?;
+            let lists = client.deny_lists().await?;
             let hint = || {
                 suggest::hint(&list, lists.keys().map(String::as_str).filter(|it| !it.is_empty()))
             };
@@ -109,7 +109,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
                 lists.get(&list).with_context(|| format!("no such deny list: {list}{}", hint()))?;
             say(&format!("{} removed\n", update(client, &list, none, networks).await?.1));
         }
-        Verb::Ls(output) => say(&listing(&lists(client).await?).render(&output)),
+        Verb::Ls(output) => say(&listing(&client.deny_lists().await?).render(&output)),
     }
     Ok(())
 }
@@ -121,7 +121,7 @@ async fn remove(
     networks: &BTreeSet<IpNetwork>,
 ) -> anyhow::Result<usize> {
     let (_, removed) = update(client, list, &BTreeSet::new(), networks).await?;
-    warn::print(lists(client).await?.iter().filter_map(|(name, entries)| {
+    warn::print(client.deny_lists().await?.iter().filter_map(|(name, entries)| {
         let kept = entries.intersection(networks).next()?;
         let name = if name.is_empty() { "the default list".into() } else { format!("list {name}") };
         Some(format!("{name} still denies {kept}: `shoal deny rm --all` changes all lists"))
@@ -132,7 +132,7 @@ async fn remove(
 /// Returns how many of the entries any list had.
 async fn remove_from_all(client: &Client, networks: &BTreeSet<IpNetwork>) -> anyhow::Result<usize> {
     let mut removed = BTreeSet::new();
-    for (name, entries) in lists(client).await? {
+    for (name, entries) in client.deny_lists().await? {
         let listed = &entries & networks;
         if !listed.is_empty() {
             update(client, &name, &BTreeSet::new(), &listed).await?;
@@ -158,7 +158,7 @@ async fn replace(client: &Client, name: &str, new: &BTreeSet<IpNetwork>) -> anyh
         !new.is_empty(),
         "the file has no entries: to remove the list, run `shoal deny clear {name}`"
     );
-    let mut lists = lists(client).await?;
+    let mut lists = client.deny_lists().await?;
     let entries: usize = lists.values().map(BTreeSet::len).sum();
     let old = lists.remove(name).unwrap_or_default();
     let (add, remove, none) = (&(new - &old), &(&old - new), &BTreeSet::new());
@@ -189,24 +189,6 @@ fn check_size(count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn lists(client: &Client) -> anyhow::Result<Lists> {
-    let stored =
-        client.control().await?.get_deny_list(ListRequest {}).await.map_err(needs_upgrade)?;
-    let mut lists = Lists::new();
-    for (name, networks) in stored.get_ref().shards.iter().flat_map(DenyList::by_list) {
-        lists.entry(name).or_default().extend(networks);
-    }
-    Ok(lists)
-}
-
-/// The entries of the list.
-///
-/// # Errors
-/// What the daemon answered.
-pub async fn stored(client: &Client) -> anyhow::Result<BTreeSet<IpNetwork>> {
-    Ok(lists(client).await?.into_values().flatten().collect())
-}
-
 /// Changes the list, and returns how many entries were added and removed. Warns of nodes that
 /// do not enforce the added ones.
 ///
@@ -231,7 +213,7 @@ pub async fn update(
     }
     // The managers would refuse only the part that reaches the limit.
     if requests.len() > 1 && !add.is_empty() {
-        let mut lists = lists(client).await?;
+        let mut lists = client.deny_lists().await?;
         lists.entry(list.into()).or_default().extend(add);
         check_size(lists.values().flatten().filter(|it| !remove.contains(it)).count())?;
     }

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use shoal_api::{Cluster, DropSample, Node, NodeState, Obstacle, VolumeLocation};
+use shoal_client::Client;
+use shoal_client::volume::locations;
 use shoal_datapath::Reason;
 use shoal_docker_model::document::{Managers, Reachability, Roots};
+use shoal_docker_model::human::{ago, ahead};
 
 use super::finding::{Area, Finding, Severity};
 use super::snapshot::{Snapshot, if_supported};
-use crate::client::Client;
-use crate::human::{ago, ahead};
 use crate::info::change_runtime;
-use crate::{address, network, volume};
+use crate::{address, network};
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 /// Drops that cost clients their connections, and that no filter has asked for.
@@ -38,7 +39,7 @@ pub(super) async fn examine(client: &Client, state: &Snapshot) -> anyhow::Result
         .extend(network::doctor::problems(client).await?.into_iter().map(|it| of_node(state, it)));
     findings
         .extend(address::troubles(client).await?.into_iter().map(|it| Area::Address.error("", it)));
-    let copies = if_supported(volume::locations::list(client, &[]).await)?;
+    let copies = if_supported(locations::list(client, &[]).await)?;
     findings.extend(copies.iter().filter_map(|it| volume(state, it, &copies)));
     findings.extend(state.overview.drops.iter().filter_map(drops));
     Ok(findings)

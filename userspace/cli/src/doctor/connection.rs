@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use shoal_api::{ListSocketsRequest, Node, Predefined, Protocol, Service, Task, address};
+use shoal_client::Client;
+use shoal_client::node::{NodeRuntime, concurrently};
 use shoal_docker_model::resolve::resolve;
 use tokio::time::timeout;
 
@@ -12,9 +14,7 @@ use super::finding::{Area, Finding};
 use super::route::{self, Route, Source, Target};
 use super::services;
 use super::snapshot::{Snapshot, if_supported, is_called};
-use crate::client::Client;
-use crate::node_runtime::{NodeRuntime, for_each};
-use crate::{deny, network, sentence};
+use crate::{network, sentence};
 
 /// Tasks whose sockets are read.
 const SAMPLE_SIZE: usize = 8;
@@ -35,7 +35,7 @@ pub(super) async fn examine(
             Some(node) => Source::Host { node: node.hostname().to_owned() },
             None => Source::Address(ip),
         };
-        (None, route::filtered(&[source].into(), to, &state.services, &deny::stored(client).await?))
+        (None, route::filtered(&[source].into(), to, &state.services, &client.denied().await?))
     } else {
         let named = resolve(from, &state.services);
         let is_service = named.is_ok();
@@ -57,7 +57,7 @@ pub(super) async fn examine(
                 {
                     return Ok(vec![server_of_host(node, to)]);
                 }
-                route::filtered(&sources, to, &state.services, &deny::stored(client).await?)
+                route::filtered(&sources, to, &state.services, &client.denied().await?)
             }
             None => route::internal(source, to, state, &client.networks().await?),
         };
@@ -106,7 +106,7 @@ pub(super) async fn examine(
             it.status.as_ref().map(|it| it.pid).filter(|it| *it != 0)?,
         ))
     });
-    let listeners = for_each(sample.take(SAMPLE_SIZE), async |(task, node, pid)| {
+    let listeners = sample.take(SAMPLE_SIZE).map(|(task, node, pid)| async move {
         let request = ListSocketsRequest { pid, protocol: to.protocol.into() };
         let sockets =
             timeout(TIMEOUT, NodeRuntime::of(client, node, own_id).sockets(request)).await;
@@ -116,7 +116,7 @@ pub(super) async fn examine(
                 .warning(&state.name(task), format!("not checked: {}", sentence(&error))),
         }
     });
-    steps.extend(listeners.await);
+    steps.extend(concurrently(listeners.collect()).await);
     Ok(steps)
 }
 
@@ -134,7 +134,7 @@ fn server_of_host(node: &Node, to: &Target) -> Finding {
 }
 
 pub(super) fn hosts(state: &Snapshot, node: &Node, service: &Service) -> bool {
-    state.tasks(service).any(|it| it.node_id == node.id && crate::task::runs(it))
+    state.tasks(service).any(|it| it.node_id == node.id && shoal_client::runs(it))
 }
 
 pub(super) async fn network_faults(

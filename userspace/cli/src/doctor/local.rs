@@ -1,10 +1,10 @@
 //! What this node can tell without a leader.
 
 use shoal_api::{InfoResponse, LocalState, ProbeManagersRequest};
+use shoal_client::Client;
+use shoal_docker_model::human::{ago, now_ns};
 
 use super::finding::{Area, Finding};
-use crate::client::Client;
-use crate::human::{ago, now_ns};
 use crate::info::change_runtime;
 use crate::xdp;
 

@@ -12,13 +12,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use shoal_api::{ErrorReason, InfoRequest, InfoResponse, LocalState, Node, NodeRole, NodeState};
+use shoal_api::{ErrorReason, InfoResponse, LocalState, Node, NodeRole, NodeState};
+use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
 use shoal_docker_model::resolve::resolve;
 use tokio::time::timeout;
 
 use self::finding::{Area, Finding, Severity};
 use self::snapshot::Snapshot;
-use crate::client::{Client, NAME_LOOKUP_TIMEOUT};
 use crate::listing::Format;
 use crate::{inspect, say, sentence};
 
@@ -45,7 +45,7 @@ pub struct Args {
 pub async fn run(client: &Client, args: &Args) -> Result<()> {
     if client.is_remote() {
         // A passphrase prompt may outlast the daemon's timeout.
-        client.channel().await?;
+        client.transport().await?;
     }
     let mut findings = match info(client).await {
         Ok(info) => {
@@ -90,8 +90,7 @@ pub async fn to_virtual_ip(
 }
 
 async fn info(client: &Client) -> Result<InfoResponse> {
-    let call = async { Ok(client.local().await?.info(InfoRequest {}).await?.into_inner()) };
-    timeout(DAEMON_TIMEOUT, call).await.ok().context("the daemon does not respond")?
+    timeout(DAEMON_TIMEOUT, client.info()).await.ok().context("the daemon does not respond")?
 }
 
 async fn examine(client: &Client, info: &InfoResponse, args: &Args) -> Result<Vec<Finding>> {

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use shoal_api::{NodeState, Service, ServiceMode, Task, TaskState, UpdateState, failures};
+use shoal_docker_model::human::ago;
 
 use super::finding::{Area, Finding, Severity};
 use super::snapshot::Snapshot;
-use crate::human::ago;
 
 /// For how long a rollback is reported.
 const RECENT: Duration = Duration::from_mins(10);

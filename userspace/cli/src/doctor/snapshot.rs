@@ -6,9 +6,8 @@ use shoal_api::{
     ListNodesResponse, Node, NodeState, OverviewRequest, OverviewResponse, Page, Service,
     ServiceStatus, Task,
 };
-
-use crate::client::Client;
-use crate::human::now_ns;
+use shoal_client::Client;
+use shoal_docker_model::human::now_ns;
 
 pub(super) struct Snapshot {
     pub(super) listed: ListNodesResponse,
@@ -50,7 +49,7 @@ impl Snapshot {
     }
 
     pub(super) fn runs(&self, task: &Task) -> bool {
-        crate::task::runs(task)
+        shoal_client::runs(task)
             && self.node(&task.node_id).is_some_and(|it| it.state() != NodeState::Down)
     }
 

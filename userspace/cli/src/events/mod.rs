@@ -1,9 +1,7 @@
 //! `shoal events`: what happens to the cluster's objects, as it happens or as far back as the
 //! manager remembers.
 //!
-//! A watch that breaks off, as when the daemon restarts, goes on behind the last batch that it
-//! gave. Who comes back too late is told so, and goes on from now. Who leads and who is reached is
-//! not stored: the leader is asked for it, once a second.
+//! Leadership and reachability are not stored, so the leader is polled for them once a second.
 
 mod filters;
 mod leadership;
@@ -11,23 +9,23 @@ mod reschedules;
 
 use std::time::Duration;
 
-use anyhow::bail;
+use futures::StreamExt as _;
 use shoal_api::events::{self, Message};
-use shoal_api::{Kind, WatchRequest, WatchResponse, escape};
+use shoal_api::{WatchResponse, escape};
+use shoal_client::Client;
+use shoal_client::events::{KINDS, Start, Update, follow};
+use shoal_client::runs;
 use shoal_docker_model::filter::Filter;
+use shoal_docker_model::human::now_ns;
 use shoal_docker_model::time;
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Status, Streaming};
 
 use self::filters::Wanted;
 use self::leadership::Leadership;
 use self::reschedules::Reschedules;
-use super::client::{Client, NoDaemon};
-use super::human::now_ns;
 use super::listing::Format;
 use super::output::json_line;
 use super::say;
-use super::task::runs;
 
 /// Flags of `shoal events`.
 #[derive(clap::Args)]
@@ -52,22 +50,10 @@ pub struct Args {
 
 /// How long a daemon may be away before the watch is given up.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two tries to reach it.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the leader is asked who leads.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// What happened before now has come when nothing came for so long.
 const REPLAY_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
-
-const KINDS: [Kind; 7] = [
-    Kind::Service,
-    Kind::Node,
-    Kind::Network,
-    Kind::Secret,
-    Kind::Config,
-    Kind::Task,
-    Kind::VolumeLocation,
-];
 
 /// Prints events until the user, or the time that was given, ends it.
 ///
@@ -80,11 +66,12 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     };
     let (since, until) = (time(&args.since)?, time(&args.until)?);
     let wanted = Wanted::new(&args.filter, since, until)?;
+    let applied = client.status().await?.applied_index;
+    let start = if since.is_some() { Start::Oldest } else { Start::After(applied) };
     let mut watch = Watch {
         client,
         wanted,
         format: args.format,
-        after: client.status().await?.applied_index,
         oldest: since.is_some(),
         leadership: None,
         reschedules: Reschedules::default(),
@@ -99,15 +86,13 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         let left = Duration::from_nanos(until.saturating_sub(now));
         (Instant::now() + left, until <= now)
     });
-    watch.run(end).await
+    watch.run(start, end).await
 }
 
 struct Watch<'a> {
     client: &'a Client,
     wanted: Wanted,
     format: Option<Format>,
-    /// Index of the last batch that was seen.
-    after: u64,
     /// Begin with what the manager still remembers.
     oldest: bool,
     /// As the leader said last.
@@ -116,76 +101,41 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Watches, and begins again where it broke off.
-    async fn run(&mut self, end: Option<(Instant, bool)>) -> anyhow::Result<()> {
-        let mut broken: Option<Instant> = None;
-        loop {
-            let status = match self.watch(end, &mut broken).await {
-                Ok(()) => return Ok(()),
-                Err(status) => status,
-            };
-            match status.code() {
-                Code::OutOfRange => {
-                    eprintln!(
-                        "Some events were missed ({}); continuing from now.",
-                        status.message()
-                    );
-                    (self.after, self.oldest) = (self.client.status().await?.applied_index, false);
-                }
-                Code::Unavailable | Code::Aborted | Code::Cancelled | Code::Unknown => {
-                    let since = *broken.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= RECONNECT_TIMEOUT {
-                        bail!(status);
-                    }
-                    sleep(RETRY_INTERVAL).await;
-                }
-                _ => bail!(status),
-            }
-        }
-    }
-
-    /// One stream, until it breaks off or it is time to end.
-    async fn watch(
-        &mut self,
-        end: Option<(Instant, bool)>,
-        broken: &mut Option<Instant>,
-    ) -> Result<(), Status> {
-        let request = WatchRequest {
-            after_index: self.after,
-            kinds: KINDS.map(i32::from).to_vec(),
-            include_old: true,
-            oldest: self.oldest,
-        };
-        let mut control = self.client.control().await.map_err(|error| {
-            let away = error.is::<NoDaemon>();
-            let text = error.to_string();
-            if away { Status::unavailable(text) } else { Status::internal(text) }
-        })?;
-        let listed = self.client.list_nodes().await.map(|listed| listed.nodes).unwrap_or_default();
-        // How the nodes are now says nothing of what happened before.
-        listed.iter().for_each(|node| self.reschedules.see_node(node, !self.oldest));
-        let mut stream = control.watch(request).await?.into_inner();
-        *broken = None;
+    /// Prints events until it is time to end.
+    async fn run(&mut self, start: Start, end: Option<(Instant, bool)>) -> anyhow::Result<()> {
+        self.see_nodes().await;
+        let mut updates = follow(self.client, &KINDS, start, RECONNECT_TIMEOUT).await?;
         let mut ticks = tokio::time::interval(LEADER_POLL_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut is_open = true;
         loop {
-            let ended = Self::ended(end);
-            tokio::select! {
-                response = Self::next(&mut stream) => {
-                    let response = response?;
-                    // A cluster that is never quiet must not keep the end from coming.
-                    if self.take(&response) {
-                        return Ok(());
-                    }
+            let update = tokio::select! {
+                Some(update) = updates.next() => update?,
+                _ = ticks.tick(), if is_open && self.wanted.asks_for_nodes() => {
+                    self.poll().await;
+                    continue;
                 }
-                _ = ticks.tick(), if self.wanted.asks_for_nodes() => self.poll().await,
-                () = ended => return Ok(()),
+                () = Self::ended(end), if is_open => return Ok(()),
+            };
+            is_open = matches!(update, Update::Batch(_) | Update::Resumed);
+            match update {
+                // A cluster that is never quiet must not keep the end from coming.
+                Update::Batch(batch) if self.take(&batch) => return Ok(()),
+                Update::Batch(_) | Update::Interrupted => {}
+                Update::Resumed => self.see_nodes().await,
+                Update::Missed(reason) => {
+                    eprintln!("Some events were missed ({reason}); continuing from now.");
+                    self.oldest = false;
+                }
             }
         }
     }
 
-    async fn next(stream: &mut Streaming<WatchResponse>) -> Result<WatchResponse, Status> {
-        stream.message().await?.ok_or_else(|| Status::unavailable("the watch ended"))
+    async fn see_nodes(&mut self) {
+        // How the nodes are now says nothing of what happened before.
+        for node in self.client.nodes().await.unwrap_or_default() {
+            self.reschedules.see_node(&node, !self.oldest);
+        }
     }
 
     /// Waits for the end. One that lies in the past is there when all of it has come.
@@ -209,7 +159,7 @@ impl Watch<'_> {
                 self.print(&message);
             }
         }
-        (self.after, self.oldest) = (response.index, false);
+        self.oldest = false;
         over
     }
 

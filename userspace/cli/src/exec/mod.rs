@@ -14,10 +14,10 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use shoal_api::{FindTaskRequest, FindTaskResponse, Task};
+use shoal_client::Client;
 use shoal_proxy::target::task_named;
 use shoal_shim::exec::{Exec, Streams};
 
-use super::client::Client;
 use super::parse;
 
 /// Flags and arguments of `shoal task exec`.

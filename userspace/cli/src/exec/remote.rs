@@ -9,13 +9,12 @@ use hyper_util::rt::TokioIo;
 use rustix::termios::tcgetwinsize;
 use serde_json::json;
 use shoal_api::Task;
+use shoal_client::Client;
+use shoal_client::node::{NodeApi, body};
 use shoal_proxy::target::is_engine_id;
 use shoal_shim::exec::{Exec, Raw, Streams};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::client::Client;
-use crate::node_api::{NodeApi, body};
 
 /// Bytes that are passed on at a time.
 const PIECE: usize = 32 << 10;

@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 use shoal_api::{FlowEvent, rfc3339};
-
-use crate::human::{go_duration, rfc3339};
+use shoal_docker_model::human::{go_duration, rfc3339};
 
 pub const HEADER: &str = "TIME (UTC)    EVENT         CLIENT                 DESTINATION            \
                           INGRESS     TASK              NODE        HANDSHAKE\n";

@@ -12,15 +12,13 @@ use anyhow::ensure;
 use futures::stream::{self, LocalBoxStream, SelectAll};
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use ipnetwork::IpNetwork;
-use shoal_api::{
-    FlowsRequest, FlowsResponse, InfoRequest, InfoResponse, NodeRole, NodeState, escape,
-};
+use shoal_api::{FlowsRequest, FlowsResponse, InfoResponse, NodeRole, NodeState, escape};
+use shoal_client::Client;
+use shoal_client::node::NodeRuntime;
 use shoal_docker_model::resolve::resolve;
 use tokio::time::{sleep, timeout};
 
-use crate::client::{Client, needs_upgrade};
 use crate::listing::Format;
-use crate::node_api::NodeApi;
 use crate::output::json_line;
 use crate::{parse, say, sentence};
 
@@ -163,7 +161,7 @@ fn print(response: &FlowsResponse, node: &str, format: &Format, left: &mut u64) 
 
 impl Selection {
     async fn new(client: &Client, args: &Args) -> anyhow::Result<Self> {
-        let own = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let own = client.info().await?;
         let network = args.client.map(|network| network.to_string()).unwrap_or_default();
         let request =
             FlowsRequest { services: args.service.clone(), client: network, failed: args.failed };
@@ -231,16 +229,7 @@ impl Selection {
     fn follow<'a>(&'a self, client: &'a Client, node_id: &str) -> Responses<'a> {
         let id = node_id.to_owned();
         let opened = async move {
-            anyhow::Ok(if id == self.own.node_id {
-                let responses = client.local().await?.flows(self.request.clone()).await;
-                responses
-                    .map_err(needs_upgrade)?
-                    .into_inner()
-                    .err_into::<anyhow::Error>()
-                    .boxed_local()
-            } else {
-                NodeApi::connect(client, &id).await?.flows(&self.request).await?.boxed_local()
-            })
+            NodeRuntime::ready(client, &id, &self.own.node_id).flows(self.request.clone()).await
         };
         let id = node_id.to_owned();
         let responses = stream::unfold(

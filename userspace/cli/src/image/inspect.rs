@@ -2,8 +2,7 @@
 
 use serde_json::{Value, json};
 use shoal_api::{Image, Reference};
-
-use super::super::human::rfc3339;
+use shoal_docker_model::human::rfc3339;
 
 /// What `docker image inspect` shows of it, as far as this host knows it.
 pub(super) fn document(image: &Image) -> Value {

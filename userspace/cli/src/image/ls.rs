@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use shoal_api::{GetImageRequest, Image, ListImagesRequest, Reference};
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::size;
+use shoal_docker_model::human::{ago, now_ns, rfc3339};
 use shoal_docker_model::time;
 
 use super::SHORT;
-use crate::client::Client;
-use crate::human::size;
-use crate::human::{ago, now_ns, rfc3339};
 use crate::listing::{Listing, Output};
 use crate::{Usage, say};
 

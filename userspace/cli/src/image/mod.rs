@@ -2,8 +2,8 @@
 
 use clap::Subcommand;
 use shoal_api::{GetImageRequest, Reference, RemoveImageRequest, RemoveImageResponse};
+use shoal_client::Client;
 
-use crate::client::Client;
 use crate::inspect::formatted;
 use crate::listing::Format;
 use crate::{say, sentence};
@@ -115,7 +115,7 @@ pub fn without_digest(image: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::human::size;
+    use shoal_docker_model::human::size;
 
     #[test]
     fn sizes_are_dockers() {

@@ -5,11 +5,11 @@
 use anyhow::ensure;
 use serde_json::{Value, json};
 use shoal_api::{PruneImagesRequest, PruneImagesResponse};
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::{now_ns, size};
 use shoal_docker_model::time;
 
-use crate::client::Client;
-use crate::human::{now_ns, size};
 use crate::inspect::formatted;
 use crate::listing::Format;
 use crate::output::confirm;

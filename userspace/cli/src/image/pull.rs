@@ -9,10 +9,10 @@ use std::io::IsTerminal as _;
 use anyhow::Context as _;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_api::{LayerProgress, LayerStage, PullImageRequest, PullProgress, Reference, escape};
+use shoal_client::Client;
+use shoal_docker_model::human::size;
 
 use super::SHORT;
-use crate::client::Client;
-use crate::human::size;
 use crate::{Usage, login, say};
 
 /// Flags and argument of `shoal image pull`.

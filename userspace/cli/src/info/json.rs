@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use shoal_api::{Cluster, DATA_PATH_PORT, LocalState, Node, duration};
 use shoal_docker_model::document;
+use shoal_docker_model::human::rfc3339;
 
 use super::View;
-use crate::human::rfc3339;
 
 /// A cluster's settings with the defaults of those that nobody set (specs.proto, objects.proto).
 pub(super) struct Settings {

@@ -6,9 +6,9 @@ mod json;
 mod text;
 pub mod wireguard;
 
-use shoal_api::{Cluster, InfoRequest, InfoResponse, LocalState, Node, NodeRole};
+use shoal_api::{Cluster, InfoResponse, LocalState, Node, NodeRole};
+use shoal_client::Client;
 
-use crate::client::Client;
 use crate::listing::Format;
 use crate::output::json_line;
 use crate::say;
@@ -33,7 +33,7 @@ struct View {
 
 impl View {
     async fn read(client: &Client) -> anyhow::Result<Self> {
-        let mut info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let mut info = client.info().await?;
         if let Some(wireguard) = &mut info.wireguard {
             wireguard.peers.sort_by(|one, other| one.name.cmp(&other.name));
         }

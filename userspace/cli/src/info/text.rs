@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use shoal_api::{Cluster, LocalState, Node};
 use shoal_docker_model::document::Roots;
+use shoal_docker_model::human::{duration, rfc3339};
 
 use super::View;
-use crate::human::{duration, rfc3339};
 
 pub(super) fn text(view: &View) -> String {
     let mut text = String::new();

@@ -5,8 +5,7 @@ use std::fmt::Write as _;
 use serde_json::{Value, json};
 use shoal_api::escape::terminal;
 use shoal_api::{EncryptionPhase, WireguardInfo, WireguardPeer};
-
-use crate::human::rfc3339;
+use shoal_docker_model::human::rfc3339;
 
 pub(super) fn write(out: &mut String, info: &WireguardInfo) -> std::fmt::Result {
     let WireguardInfo { device, implementation, port, generation, .. } = info;

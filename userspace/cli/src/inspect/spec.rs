@@ -11,8 +11,7 @@ use shoal_api::balancing::WHOLE;
 use shoal_api::duration::NEVER_NS;
 use shoal_api::{GenericResource, ServiceSpec, TaskSpec};
 use shoal_docker_model as docker;
-
-use crate::human::go_duration;
+use shoal_docker_model::human::go_duration;
 
 /// Objects of a task template that are omitted if empty: parent and name, inner ones first.
 const OMITTED: [(&str, &str); 6] = [

@@ -9,9 +9,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use shoal_api::{CheckLoginRequest, Reference, text};
+use shoal_client::{Client, needs_upgrade};
 
 use super::{Auth, NONE_THERE, directory, host, key_of, parse, read, run_helper};
-use crate::client::{Client, needs_upgrade};
 use crate::cluster::key;
 use crate::partial_file::Partial;
 use crate::{say, warn};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use shoal_api::{CreateNetworkRequest, NetworkSpec, validate};
+use shoal_client::Client;
 
-use crate::client::Client;
 use crate::{Usage, parse, say};
 
 /// Flags and arguments of `shoal network create`.

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 use shoal_api::Everybody;
+use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 
-use crate::client::Client;
 use crate::inspect::{Document, formatted};
 use crate::listing::Format;
 use crate::say;

@@ -2,10 +2,10 @@
 
 use clap::Subcommand;
 use shoal_api::Network;
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::rfc3339;
 
-use crate::client::Client;
-use crate::human::rfc3339;
 use crate::listing::{Listing, Output, short};
 use crate::say;
 

@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use shoal_api::{ErrorReason, RemoveNetworkRequest, Task};
+use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 
-use crate::client::Client;
 use crate::each::each;
 
 /// Between two attempts to remove a network.

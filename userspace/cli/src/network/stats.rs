@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::Value;
 use shoal_api::{Counter, ReasonCount, TaskTraffic, TrafficRequest, TrafficResponse};
+use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
+use shoal_docker_model::human::{bytes, natural, parse_duration};
 use tokio::time::timeout;
 
-use crate::client::{Client, NAME_LOOKUP_TIMEOUT};
-use crate::human::{bytes, natural, parse_duration};
 use crate::listing::{Listing, Output, short};
 use crate::say;
 

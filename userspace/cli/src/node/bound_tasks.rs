@@ -3,9 +3,8 @@
 use anyhow::Result;
 use shoal_api::constraint::matching;
 use shoal_api::{Node, NodeAvailability, NodeRole, Task, TaskState};
-
-use crate::client::Client;
-use crate::volume::locations;
+use shoal_client::Client;
+use shoal_client::volume::locations;
 
 /// Names the tasks that stay on a node that was drained, or no longer meets their constraints.
 pub(super) async fn after_update(client: &Client, mut node: Node) -> Result<Vec<String>> {

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 use shoal_api::Node;
+use shoal_client::Client;
 use shoal_docker_model::document::Roots;
 
 use super::{View, pretty};
-use crate::client::Client;
 use crate::inspect::{self, Style};
 use crate::{say, xdp};
 

@@ -1,13 +1,13 @@
 //! `shoal node ls`.
 
 use shoal_api::{Node, NodeState};
+use shoal_client::Client;
 use shoal_docker_model::document::Reachability;
 use shoal_docker_model::document::Roots;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::{capitalized, natural};
 
 use super::View;
-use crate::client::Client;
-use crate::human::{capitalized, natural};
 use crate::listing::{Format, Listing, Output};
 use crate::say;
 

@@ -8,11 +8,11 @@ mod pretty;
 mod update;
 
 use clap::Subcommand;
-use shoal_api::{InfoRequest, ListNodesResponse, Node, NodeRole, RemoveNodeRequest};
+use shoal_api::{ListNodesResponse, Node, NodeRole, RemoveNodeRequest};
+use shoal_client::Client;
 use shoal_docker_model::document::Managers;
 use shoal_docker_model::resolve::{ResolveError, resolve};
 
-use crate::client::Client;
 use crate::{say, sentence, task};
 
 /// Verbs of `shoal node`.
@@ -83,7 +83,7 @@ struct View {
 impl View {
     async fn read(client: &Client) -> anyhow::Result<Self> {
         let ListNodesResponse { nodes, leader_id, reachable } = client.list_nodes().await?;
-        let own = client.local().await?.info(InfoRequest {}).await?.into_inner().node_id;
+        let own = client.info().await?.node_id;
         Ok(Self { nodes, managers: Managers { leader: leader_id, reachable }, own })
     }
 

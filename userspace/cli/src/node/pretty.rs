@@ -3,8 +3,7 @@
 use std::fmt::Write as _;
 
 use serde_json::Value;
-
-use crate::human::{bytes, capitalized, go_time};
+use shoal_docker_model::human::{bytes, capitalized, go_time};
 
 /// The text of a node's document.
 pub(super) fn text(node: &Value) -> String {

@@ -2,10 +2,10 @@
 
 use shoal_api::volume_use::VIEW_TIMEOUT;
 use shoal_api::{NodeAvailability, NodeRole, NodeSpec, UpdateNodeRequest, balancing};
+use shoal_client::{Client, out_of_sequence};
 use tokio::time::timeout;
 
 use super::{View, bound_tasks};
-use crate::client::{Client, out_of_sequence};
 use crate::cluster::Availability;
 use crate::{Usage, say, warn};
 

@@ -32,10 +32,9 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde_json::json;
+use shoal_docker_model::human::parse_duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::human::parse_duration;
 
 /// Flags of `shoal responder`.
 #[derive(clap::Args)]

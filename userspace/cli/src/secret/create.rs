@@ -5,8 +5,8 @@ use std::io::{self, Read};
 
 use anyhow::{Context as _, ensure};
 use shoal_api::{CreateConfigRequest, CreateSecretRequest, FileKind, FileSpec, validate};
+use shoal_client::Client;
 
-use crate::client::Client;
 use crate::service::Later;
 use crate::{parse, say};
 

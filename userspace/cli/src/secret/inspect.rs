@@ -7,10 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use shoal_api::{Config, GetConfigRequest};
+use shoal_client::Client;
+use shoal_docker_model::human::go_time;
 use shoal_docker_model::resolve::{ResolveError, resolve};
 
-use crate::client::Client;
-use crate::human::go_time;
 use crate::inspect::{Document, Style};
 use crate::say;
 

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use shoal_api::{FileKind, FileSpec, Meta, RemoveConfigRequest, RemoveSecretRequest};
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::{duration, natural, now_ns};
 use shoal_docker_model::resolve::{Named, resolve};
 
-use crate::client::Client;
 use crate::each::each;
-use crate::human::{duration, natural, now_ns};
 use crate::listing::{Listing, Output};
 use crate::say;
 

@@ -1,9 +1,9 @@
 //! The one way that a service is written: read, change, compare and swap.
 
 use shoal_api::{Service, ServiceSpec, UpdateServiceRequest};
+use shoal_client::preflight::check_write;
+use shoal_client::{Client, out_of_sequence};
 use shoal_docker_model::resolve::resolve;
-
-use crate::client::{Client, out_of_sequence};
 
 /// Writers that take turns with others give up after so many lost races.
 const ATTEMPTS: usize = 5;
@@ -45,7 +45,9 @@ pub async fn change(
             Change::Spec(spec) => {
                 super::feature_gate::check(client, &spec, service.spec.as_ref()).await?;
                 if attempt == 1 {
-                    crate::preflight::check_write(client, service.spec.as_ref(), &spec).await?;
+                    crate::warn::print_each(
+                        check_write(client, service.spec.as_ref(), &spec).await?,
+                    );
                 }
                 request.spec = Some(*spec);
             }

@@ -5,13 +5,16 @@ use shoal_api::{
     CreateServiceRequest, ExternalBackend, Service, ServiceMode, ServiceSpec, external, labels,
     validate,
 };
+use shoal_client::Client;
+use shoal_client::preflight;
+use shoal_client::rollout::Operation;
+use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
 use tonic::Code;
 
-use super::flags::{Flags, Wait, container, lists, place, task};
-use super::rollout::{self, Operation};
-use super::{envfile, files, names, networks, registry, warnings};
-use crate::client::Client;
-use crate::{login, preflight, say};
+use super::flags::{Flags, Wait, container, lists, task};
+use super::rollout;
+use super::{envfile, names, prepare, warnings};
+use crate::{login, say};
 
 /// Flags and arguments of `shoal service create`.
 #[derive(clap::Args)]
@@ -79,21 +82,21 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     validate::service_restrictions(None, &labelled)?;
     warnings::warn(None, &spec);
     super::feature_gate::check(client, &spec, None).await?;
-    crate::address::warn_of_unknown(client, labelled.ports()).await;
+    prepare::check_addresses(client, labelled.ports()).await;
     let networks = task(&mut spec).networks.iter_mut();
-    networks::identify(client, networks.map(|network| &mut network.target)).await?;
+    resolve_networks(client, networks.map(|network| &mut network.target).collect()).await?;
     let container = container(&mut spec);
     if sends_login {
         container.pull_options = login::of_image(&container.image)?;
     }
     if pins {
         let login = container.pull_options.clone();
-        let platforms = registry::pin(client, &mut container.image, login.as_ref()).await;
-        place(&mut spec, &platforms);
+        let platforms = prepare::pin(client, &mut container.image, login.as_ref()).await;
+        set_platforms(&mut spec, &platforms);
     }
     let container = self::container(&mut spec);
-    files::identify(client, [&mut container.secrets, &mut container.configs]).await?;
-    preflight::check_write(client, None, &spec).await?;
+    resolve_files(client, [&mut container.secrets, &mut container.configs]).await?;
+    crate::warn::print_each(preflight::check_write(client, None, &spec).await?);
     let service = create(client, spec, named).await?;
     say(&format!("{}\n", service.id));
     match wait.detach {

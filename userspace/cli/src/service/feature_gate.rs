@@ -4,8 +4,7 @@
 
 use shoal_api::features::Feature;
 use shoal_api::{ServiceSpec, labels};
-
-use crate::client::Client;
+use shoal_client::Client;
 
 /// * `stored` - the spec that this one replaces.
 ///

@@ -3,10 +3,7 @@
 //! Source: `docker/cli`, opts/{secret,config}.go and cli/command/service/parse.go.
 
 use shoal_api::FileReference;
-use shoal_docker_model::resolve::Named;
 use shoal_stack::units;
-
-use crate::client::Client;
 
 /// `key`, or `source=key,target=tls/key,uid=1000,gid=1000,mode=0400`. The id comes later.
 ///
@@ -48,42 +45,8 @@ pub fn reference(text: &str) -> Result<FileReference, String> {
     Ok(reference)
 }
 
-/// Fills in the ids of the secrets and the configs that references name.
-///
-/// # Errors
-/// A name that nothing has, in Docker's words.
-pub async fn identify(
-    client: &Client,
-    [secrets, configs]: [&mut Vec<FileReference>; 2],
-) -> anyhow::Result<()> {
-    if !secrets.is_empty() {
-        fill_in(secrets, &client.secrets().await?)?;
-    }
-    if !configs.is_empty() {
-        fill_in(configs, &client.configs().await?)?;
-    }
-    Ok(())
-}
-
-fn fill_in<T: Named>(references: &mut [FileReference], files: &[T]) -> anyhow::Result<()> {
-    for reference in references {
-        let found = files.iter().find(|file| file.name() == reference.name);
-        // A stack's files have a suffix for each version of their content.
-        let mut versions =
-            files.iter().filter(|it| shoal_stack::is_version_of(&it.name(), &reference.name));
-        let found = found.or_else(|| versions.next().filter(|_| versions.next().is_none()));
-        let hint = || shoal_api::suggest::hint(&reference.name, files.iter().map(T::name));
-        let missing = || anyhow::anyhow!("{} not found: {}{}", T::WORD, reference.name, hint());
-        let file = found.ok_or_else(missing)?;
-        (reference.id, reference.name) = (file.id().to_owned(), file.name());
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    use shoal_api::{FileSpec, Secret};
-
     use super::*;
 
     #[test]
@@ -111,16 +74,5 @@ mod tests {
         refused("source=key,colour=red", "invalid field in request: colour");
         refused("source=key,mode=09", "invalid mode specified: 09: give octal digits, as 0440");
         refused("source=key,uid=root", "invalid uid specified: root");
-    }
-
-    #[test]
-    fn references_get_the_ids_of_what_they_name() {
-        let spec = Some(FileSpec { name: "key".into(), ..FileSpec::default() });
-        let secrets = [Secret { id: "s1".into(), spec, ..Secret::default() }];
-        let mut there = [reference("key").unwrap()];
-        fill_in(&mut there, &secrets).unwrap();
-        assert_eq!(there[0].id, "s1");
-        let error = fill_in(&mut [reference("s1").unwrap()], &secrets).unwrap_err();
-        assert_eq!(error.to_string(), "secret not found: s1");
     }
 }

@@ -1,11 +1,11 @@
 //! `shoal service inspect`: whole services with Docker's field names, by a template, or for people.
 
 use serde_json::Value;
+use shoal_client::Client;
+use shoal_docker_model::human::now_ns;
 use shoal_docker_model::resolve::resolve;
 
 use super::pretty;
-use crate::client::Client;
-use crate::human::now_ns;
 use crate::inspect::{Document as _, Style};
 use crate::say;
 

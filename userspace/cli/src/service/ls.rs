@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::{Node, NodeState, Service, ServiceMode, ServiceStatus, Task, TaskState};
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::{ahead, natural, now_ns};
 
 use super::note::note;
-use crate::client::Client;
-use crate::human::{ahead, natural, now_ns};
 use crate::image::without_digest;
 use crate::listing::{Listing, Output, short};
-use crate::{publish, say, task};
+use crate::{publish, say};
 
 /// Flags of `shoal service ls`.
 #[derive(clap::Args)]
@@ -72,7 +72,7 @@ fn count(service: &Service, tasks: &[Task], nodes: &[Node]) -> ServiceStatus {
         .map(|node| node.id.as_str())
         .collect();
     let own = || tasks.iter().filter(|task| task.service_id == service.id);
-    let runs = |task: &&Task| task::runs(task) && !down.contains(task.node_id.as_str());
+    let runs = |task: &&Task| shoal_client::runs(task) && !down.contains(task.node_id.as_str());
     let now = |task: &&Task| task.job_iteration == service.job_iteration();
     let wanted = own()
         .filter(|task| task.desired_state() <= TaskState::Complete && !task.state().is_terminal());

@@ -1,10 +1,8 @@
 //! `shoal service create|update|rollback|ls|ps|logs|scale|rm|inspect`. One file per verb; the
-//! waiting is in `rollout`, what is waited for in `convergence`.
+//! waiting is in `rollout`.
 
 mod change;
-mod convergence;
 pub mod create;
-mod differences;
 mod envfile;
 pub mod feature_gate;
 mod files;
@@ -16,31 +14,27 @@ mod mount;
 mod names;
 mod networks;
 mod note;
+pub mod prepare;
 mod pretty;
 mod progress;
 mod rebalance;
-mod registry;
 mod rm;
 mod rollout;
 mod scale;
-mod unschedulable;
 mod update;
 pub mod warnings;
 
 use clap::Subcommand;
+use shoal_client::Client;
+use shoal_client::rollout::no_suitable_node;
 use shoal_docker_model::resolve::resolve;
 
-use crate::client::Client;
 use crate::{logs, say, task};
 
 pub use change::{Change, change};
-pub use differences::differences;
-pub use files::identify as find_files;
-pub use flags::{Wait, WaitPolicy, later::Later, place};
+pub use flags::{Wait, WaitPolicy, later::Later};
 pub use ls::{Args as List, run as list};
-pub use networks::identify as find_networks;
-pub use registry::pin;
-pub use rollout::{Awaited, wait_all};
+pub use rollout::wait_all;
 
 /// Verbs of `shoal service`.
 #[derive(Subcommand)]
@@ -112,7 +106,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
                 let (tasks, nodes) =
                     (client.tasks_and_forwarders(&ids, &[]).await?, client.nodes().await?);
                 let placeless = |service: &shoal_api::Service| {
-                    let why = unschedulable::nowhere(service, &nodes)?;
+                    let why = no_suitable_node(service, &nodes)?;
                     let mut own = tasks.iter().filter(|task| task.service_id == service.id);
                     own.all(|task| task.state().is_terminal())
                         .then(|| format!("No suitable node for service {}: {why}", service.name()))

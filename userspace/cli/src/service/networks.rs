@@ -1,9 +1,6 @@
 //! The networks of a service as the command line names them.
 
-use shoal_api::{BRIDGE, NetworkAttachmentConfig};
-use shoal_docker_model::resolve::resolve;
-
-use crate::client::Client;
+use shoal_api::NetworkAttachmentConfig;
 
 /// `backend`, or `name=backend,alias=db`. Source: `docker/cli`, opts/network.go.
 ///
@@ -31,26 +28,6 @@ pub fn attachment(text: &str) -> Result<NetworkAttachmentConfig, String> {
         return Err("network name/id is not specified".to_owned());
     }
     Ok(attachment)
-}
-
-/// Puts ids in the place of what the user calls networks, as specs have them.
-///
-/// # Errors
-/// A word that means no network, or several.
-pub async fn identify<'a>(
-    client: &Client,
-    words: impl Iterator<Item = &'a mut String>,
-) -> anyhow::Result<()> {
-    let mut words = words.peekable();
-    if words.peek().is_some() {
-        let networks = client.networks().await?;
-        for word in words {
-            if word != BRIDGE || networks.iter().any(|network| network.name() == BRIDGE) {
-                *word = resolve(word, &networks)?.id.clone();
-            }
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

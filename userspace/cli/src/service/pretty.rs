@@ -4,13 +4,12 @@ use std::fmt::{Display, Result, Write as _};
 
 use serde::Deserialize;
 use serde_json::Value;
+use shoal_docker_model::human::{ago, ahead, bytes, go_duration};
 use shoal_docker_model::time;
 use shoal_docker_model::{
     ContainerSpec, EndpointSpec, File, HealthConfig, LogDriver, Mode, Placement, Port, Resources,
     ServiceSpec, UpdateConfig,
 };
-
-use crate::human::{ago, ahead, bytes, go_duration};
 
 /// The text of a service's document.
 pub fn text(service: &Value, now_ns: u64) -> String {

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_api::{ServiceMode, TaskState, escape};
+use shoal_client::rollout::convergence::{Convergence, Place, PlaceState};
 
-use super::convergence::{Convergence, Place, PlaceState};
 use crate::listing::short;
 
 /// Docker shows no single tasks above this many.

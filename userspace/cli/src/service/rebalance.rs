@@ -1,11 +1,12 @@
 //! `shoal service rebalance`.
 
 use shoal_api::{Service, UpdateState};
+use shoal_client::rollout::Operation;
+use shoal_client::{Client, NoDaemon};
 
 use super::change::{self, Change};
 use super::flags::Wait;
-use super::rollout::{self, Operation};
-use crate::client::{Client, NoDaemon};
+use super::rollout;
 use crate::{say, sentence};
 
 /// Flags and arguments of `shoal service rebalance`.

@@ -1,9 +1,9 @@
 //! `shoal service rm`.
 
 use shoal_api::RemoveServiceRequest;
+use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 
-use crate::client::Client;
 use crate::each::each;
 
 /// Removes what the words mean.

@@ -1,11 +1,12 @@
 //! `shoal service scale`.
 
 use shoal_api::{Service, ServiceSpec};
+use shoal_client::Client;
+use shoal_client::rollout::Operation;
 
 use super::change::{self, Change};
 use super::flags::Wait;
-use super::rollout::{self, Operation};
-use crate::client::Client;
+use super::rollout;
 use crate::{Usage, say, sentence};
 
 /// Flags and arguments of `shoal service scale`.
@@ -35,7 +36,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
                 changed.push((word, service));
             }
             // Without a daemon there is nothing to go on with.
-            Err(error) if error.is::<crate::client::NoDaemon>() => return Err(error),
+            Err(error) if error.is::<shoal_client::NoDaemon>() => return Err(error),
             Err(error) => errors.push(format!("{word}: {}", sentence(&error))),
         }
     }

@@ -1,12 +1,15 @@
 //! `shoal service update` and `shoal service rollback`.
 
 use shoal_api::{Platform, Service, ServiceSpec};
+use shoal_client::Client;
+use shoal_client::rollout::Operation;
+use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
+use shoal_client::stack::differences;
 
 use super::change::{self, Change};
-use super::flags::{Flags, Wait, container, lists, place, task};
-use super::rollout::{self, Operation};
-use super::{differences, files, networks, registry, warnings};
-use crate::client::Client;
+use super::flags::{Flags, Wait, container, lists, task};
+use super::rollout;
+use super::{prepare, warnings};
 use crate::parse::{self, Words};
 use crate::{login, say, warn};
 
@@ -89,12 +92,12 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
             .await;
     }
     let named = edit.added.network_names().chain(edit.removed.network_names());
-    networks::identify(client, named).await?;
+    resolve_networks(client, named.collect()).await?;
     if let Some(image) = edit.image.as_mut().filter(|_| edit.flags.pins_image()) {
         let login = if edit.flags.sends_login() { login::of_image(image)? } else { None };
-        edit.platforms = registry::pin(client, image, login.as_ref()).await;
+        edit.platforms = prepare::pin(client, image, login.as_ref()).await;
     }
-    files::identify(client, edit.added.files()).await?;
+    resolve_files(client, edit.added.files()).await?;
     let variable = |name: &str| std::env::var(name).ok();
     let mut before = None;
     let edited = |service: &Service| {
@@ -160,7 +163,7 @@ async fn finish(
 ) -> anyhow::Result<()> {
     if let Some(spec) = &changed.spec {
         warnings::warn(before.as_ref(), spec);
-        crate::address::warn_of_unknown(client, spec.ports()).await;
+        prepare::check_addresses(client, spec.ports()).await;
     }
     say(&format!("{word}\n"));
     if wait.detach {
@@ -181,7 +184,7 @@ impl Edit {
     ) -> anyhow::Result<()> {
         if let Some(image) = &self.image {
             container(spec).image.clone_from(image);
-            place(spec, &self.platforms);
+            set_platforms(spec, &self.platforms);
         }
         if let Some(Words(words)) = &self.args {
             container(spec).args.clone_from(words);

@@ -1,8 +1,7 @@
 //! Warnings about a spec that is valid, but probably not what its author means.
 
 use shoal_api::{ServiceSpec, validate};
-
-use crate::client::Client;
+use shoal_client::Client;
 
 /// Prints those that a change brings about.
 ///

@@ -1,10 +1,9 @@
 //! Fields that survive a deployment. `round_trip_tests` checks that no field is forgotten.
 
-use shoal_api::validate;
+use shoal_api::{ServiceSpec, labels, validate};
+use shoal_client::stack::carry_over::{carry_over, keep_addresses};
 
-use super::*;
-use crate::stack::plan::tests::stack;
-use crate::stack::round_trip_tests::{FILE, stored};
+use crate::stack::round_trip_tests::{FILE, stack, stored};
 
 fn deployed(file: &str, old: &ServiceSpec) -> ServiceSpec {
     let mut spec = stack(file).services.remove(0).spec;

@@ -14,16 +14,20 @@ use shoal_api::{
     RemoveSecretRequest, RemoveServiceRequest, Service, ServiceSpec, UpdateConfigRequest,
     UpdateSecretRequest,
 };
+use shoal_client::Client;
+use shoal_client::preflight::{self, Warning};
+use shoal_client::rollout::Awaited;
+use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
+use shoal_client::stack::carry_over::{carry_over, keep_addresses};
+use shoal_client::stack::obstacles;
+use shoal_client::stack::plan::{FileStep, Plan, ServiceStep};
+use shoal_client::stack::present::Present;
 use shoal_stack::{IMAGE_LABEL, Stack};
 
-use super::carry_over::{carry_over, keep_addresses};
 use super::load::{self, Files};
-use super::obstacles;
-use super::plan::{FileStep, Plan, ServiceStep};
-use super::present::Present;
-use crate::client::Client;
-use crate::service::{self, Awaited, Change, Wait};
-use crate::{login, parse, preflight, say, sentence, warn};
+use crate::listing::table;
+use crate::service::{self, Change, Wait, prepare};
+use crate::{login, parse, say, sentence, warn};
 
 /// Flags and arguments of `shoal stack deploy`.
 #[derive(clap::Args)]
@@ -97,7 +101,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
         let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
         service::feature_gate::check(client, &step.spec, stored).await?;
         check_volumes(client, &step.spec).await?;
-        crate::address::warn_of_unknown(client, step.spec.ports()).await;
+        prepare::check_addresses(client, step.spec.ports()).await;
     }
     let checked = plan.services.iter().filter(|step| args.dry_run || step.is_due());
     let report = preflight::check(client, &checked.map(|it| &it.spec).collect::<Vec<_>>()).await?;
@@ -105,14 +109,14 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
         let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
         report.refuse_api_bypass(stored, &step.spec)?;
     }
-    for warning in report.warnings(|service, path| positions.position(service, path)) {
-        eprintln!("{warning}");
+    for Warning { service, path, text } in report.warnings() {
+        eprintln!("{}: {text}", positions.position(service, &path).as_deref().unwrap_or("WARNING"));
     }
     if args.dry_run {
         for (node, why) in &report.unchecked {
             eprintln!("WARNING: node {node} was not checked: {why}");
         }
-        say(&plan.show());
+        say(&show(&plan));
         show_details(client, &plan, &present).await?;
         let hopeless = report.hopeless().join(", ");
         ensure!(hopeless.is_empty(), "every node would reject the tasks of {hopeless}");
@@ -120,7 +124,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
         return Ok(());
     }
     if !args.wait.quiet {
-        eprint!("{}", plan.show());
+        eprint!("{}", show(&plan));
     }
     let names = plan.names.clone();
     act(client, plan, args.wait).await?;
@@ -138,6 +142,17 @@ async fn check_volumes(client: &Client, spec: &ServiceSpec) -> Result<()> {
         // The daemon has not been restarted since the upgrade.
         Err(status) if status.code() == tonic::Code::Unimplemented => Ok(()),
         checked => Ok(checked.map(drop)?),
+    }
+}
+
+/// A table of the changes, and how many services stay as they are.
+fn show(plan: &Plan) -> String {
+    let mut rows = plan.changes();
+    rows.insert(0, ["KIND", "NAME", "CHANGE"].map(str::to_owned).to_vec());
+    let text = if rows.len() > 1 { table(&rows) } else { String::new() };
+    match plan.unchanged() {
+        0 => text,
+        count => format!("{text}unchanged services: {count}\n"),
     }
 }
 
@@ -169,7 +184,7 @@ async fn images(client: &Client, stack: &mut Stack, present: &Present, args: &Ar
         };
         if asks && !known.contains_key(&written) {
             let mut image = written.clone();
-            let platforms = service::pin(client, &mut image, login.as_ref()).await;
+            let platforms = prepare::pin(client, &mut image, login.as_ref()).await;
             known.insert(written.clone(), (image, platforms));
         }
         // A registry that does not answer is no reason to replace tasks.
@@ -181,7 +196,7 @@ async fn images(client: &Client, stack: &mut Stack, present: &Present, args: &Ar
             (None, Some(before)) => before,
             (None, None) => (written, Vec::new()),
         };
-        service::place(spec, &platforms);
+        set_platforms(spec, &platforms);
         let container = spec.task.get_or_insert_default().container.get_or_insert_default();
         (container.image, container.pull_options) = (image, login);
     }
@@ -241,9 +256,9 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
 /// Puts ids in the place of the names of networks, secrets and configs, which are there by now.
 async fn identify(client: &Client, spec: &mut ServiceSpec) -> Result<()> {
     let task = spec.task.get_or_insert_default();
-    service::find_networks(client, task.networks.iter_mut().map(|it| &mut it.target)).await?;
+    resolve_networks(client, task.networks.iter_mut().map(|it| &mut it.target).collect()).await?;
     let container = task.container.get_or_insert_default();
-    service::find_files(client, [&mut container.secrets, &mut container.configs]).await
+    resolve_files(client, [&mut container.secrets, &mut container.configs]).await
 }
 
 /// Creates or updates one service, or leaves it alone.

@@ -102,7 +102,7 @@ mod tests {
     use shoal_api::{ContainerSpec, TaskSpec};
 
     use super::*;
-    use crate::stack::plan::tests::stack;
+    use crate::stack::round_trip_tests::stack;
 
     #[test]
     fn a_password_is_hidden_wherever_a_file_may_put_it() {

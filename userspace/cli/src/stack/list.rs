@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
+use shoal_client::Client;
+use shoal_client::stack::present::is_of;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::natural;
 use shoal_stack::NAMESPACE_LABEL;
 
-use super::present::is_of;
-use crate::client::Client;
-use crate::human::natural;
 use crate::listing::{Listing, Output};
 use crate::{say, service, task};
 

@@ -2,24 +2,22 @@
 //! files.
 //!
 //! What the files mean is `shoal-stack`'s to say. Here they are read, compared with what the
-//! cluster has (`plan`), and brought there (`deploy`). A stack is nothing of its own: its objects
+//! cluster has (`shoal-client`), and brought there (`deploy`). A stack is nothing of its own: its objects
 //! bear its name in a label, as Docker's do.
 
-mod carry_over;
+#[cfg(test)]
+mod carry_over_tests;
 mod deploy;
 mod diff;
 mod list;
 mod load;
-mod obstacles;
-mod plan;
-mod present;
 mod rm;
 #[cfg(test)]
 mod round_trip_tests;
 
 use clap::Subcommand;
+use shoal_client::Client;
 
-use crate::client::Client;
 use crate::{say, service, task};
 
 /// Verbs of `shoal stack`.

@@ -4,10 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use shoal_api::{FileKind, RemoveConfigRequest, RemoveSecretRequest, RemoveServiceRequest};
+use shoal_client::Client;
+use shoal_client::stack::present::{Present, is_of};
 
 use super::load;
-use super::present::{Present, is_of};
-use crate::client::Client;
 use crate::network::rm;
 use crate::{parse, say, sentence};
 

@@ -5,6 +5,8 @@
 //! The value must not be the default, and each form must carry it.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 
 use clap::Parser;
 use serde_json::json;
@@ -16,14 +18,24 @@ use shoal_api::{
     RestartCondition, RestartPolicy, SeLinuxContext, SeccompMode, ServiceMode, ServiceSpec,
     TaskSpec, Ulimit, UpdateConfig, UpdateOrder, generic_resource, validate,
 };
+use shoal_client::stack::carry_over::carry_over;
 use shoal_docker_model as docker;
-use shoal_stack::{IMAGE_LABEL, NAMESPACE_LABEL};
+use shoal_stack::{HostContext, IMAGE_LABEL, NAMESPACE_LABEL, Project, Stack, Text};
 
-use super::carry_over::carry_over;
-use super::plan::tests::stack;
 use crate::inspect;
 use crate::migrate::tests::migrated;
 use crate::service::create;
+
+pub fn stack(text: &str) -> Stack {
+    let outside = HostContext {
+        directory: Path::new("/srv"),
+        profiles: &[],
+        variable: &|_| None,
+        read: &|_, _| Err(io::ErrorKind::NotFound.into()),
+    };
+    let text = Text { name: "f.yml".into(), bytes: text.into() };
+    Project::read(&[text], &outside).unwrap().stack("s", &outside).unwrap()
+}
 
 pub const FILE: &str = "
 services:

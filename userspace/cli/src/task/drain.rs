@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use shoal_api::access::hostnames;
 use shoal_api::{NodeState, TaskState, UpdateTaskRequest};
+use shoal_client::propagation::unconfirmed;
+use shoal_client::{Client, needs_upgrade};
 use shoal_docker_model::resolve::resolve;
 
-use crate::client::{Client, needs_upgrade};
 use crate::each::each;
-use crate::propagation::unconfirmed;
 use crate::warn;
 
 /// The tasks of either verb.

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use shoal_api::{Node, NodeState, Service, SlotAction, Task, TaskState};
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::{ago, capitalized, now_ns};
 use shoal_docker_model::resolve::resolve;
 
-use crate::client::Client;
-use crate::human::{ago, capitalized, now_ns};
 use crate::image::without_digest;
 use crate::listing::{Format, Listing, Output, short};
 use crate::{exec, inspect, logs, publish, say};
@@ -316,11 +316,6 @@ fn error(err: &str, no_trunc: bool) -> String {
         }
         _ => format!("\"{err}\""),
     }
-}
-
-/// Whether the task counts as one of the replicas that run.
-pub fn runs(task: &Task) -> bool {
-    task.state() == TaskState::Running && task.desired_state() <= TaskState::Running
 }
 
 #[cfg(test)]

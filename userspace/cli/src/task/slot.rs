@@ -6,11 +6,11 @@ use anyhow::{Result, bail};
 use shoal_api::{
     NodeState, Service, SlotAction, Task, TaskState, UpdateSlotRequest, defaults::UPDATE_MONITOR,
 };
+use shoal_client::runs;
+use shoal_client::{Client, needs_upgrade};
 use shoal_docker_model::resolve::resolve;
 use tokio::time::{Instant, sleep};
 
-use super::runs;
-use crate::client::{Client, needs_upgrade};
 use crate::service::Wait;
 use crate::{say, warn};
 

@@ -9,11 +9,11 @@ mod table;
 use std::io::IsTerminal as _;
 
 use shoal_api::{SortKey, Words as _};
+use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 
 use self::state::{Scope, State};
 use self::table::List;
-use crate::client::Client;
 use crate::listing::{self, Format};
 use crate::output::json_line;
 use crate::{Usage, say};

@@ -15,13 +15,13 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{self, Table, TableState};
 use ratatui::{Frame, Terminal};
 use shoal_api::{OverviewResponse, SortKey, escape};
+use shoal_client::Client;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::state::State;
 use super::table::{self, List, Row};
-use crate::client::Client;
 use crate::sentence;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);

@@ -3,9 +3,9 @@
 use anyhow::bail;
 use serde_json::{Value, json};
 use shoal_api::{Candidate, ExplainRequest, ExplainResponse, Protocol, Task};
+use shoal_client::Client;
 
 use super::Nodes;
-use crate::client::Client;
 use crate::listing::{Format, short};
 use crate::output::json_line;
 use crate::{doctor, say};

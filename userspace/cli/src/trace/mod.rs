@@ -12,11 +12,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::bail;
 use ipnetwork::IpNetwork;
-use shoal_api::{InfoRequest, LocalState, NodeRole, TraceRequest, escape};
+use shoal_api::{LocalState, NodeRole, TraceRequest, escape};
+use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
 use tokio::time::timeout;
 
 use self::line::{HEADER, json, text};
-use super::client::{Client, NAME_LOOKUP_TIMEOUT};
 use super::listing::{Format, short};
 use super::output::json_line;
 use super::{Usage, say};
@@ -129,7 +129,7 @@ impl Nodes {
     /// # Errors
     /// What the daemon answered about itself.
     pub async fn read(client: &Client) -> anyhow::Result<Self> {
-        let info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let info = client.info().await?;
         if info.state() != LocalState::Active || info.role() != NodeRole::Manager {
             return Ok(Self([(info.node_id, info.name)].into()));
         }

@@ -8,14 +8,14 @@ use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use shoal_api::volume_use::VIEW_TIMEOUT;
 use shoal_api::{ExportVolumeRequest, VolumePiece, VolumeState};
+use shoal_client::Client;
+use shoal_client::node::NodeRuntime;
+use shoal_client::volume::transfer::{Pieces, download, reference, upload};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::inventory::{Inventory, Scope};
-use super::locations;
-use super::transfer::{Pieces, download, reference, upload, with_progress};
-use crate::client::Client;
-use crate::node_runtime::NodeRuntime;
+use super::progress::with_progress;
 use crate::partial_file::Partial;
 use crate::{Usage, say};
 
@@ -97,7 +97,7 @@ pub async fn import(client: &Client, args: ImportArgs) -> Result<()> {
     say(&format!("Imported {name} on {}\n", node.name));
     if inventory.on_manager {
         // Older managers have no record, and without quorum the node's report has to do.
-        timeout(VIEW_TIMEOUT, locations::note_import(client, name, &node.id)).await.ok();
+        timeout(VIEW_TIMEOUT, super::copies::note_import(client, name, &node.id)).await.ok();
     }
     Ok(())
 }

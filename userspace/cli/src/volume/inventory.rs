@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use shoal_api::volume_use::{ClusterView, Usage, VIEW_TIMEOUT};
-use shoal_api::{InfoRequest, LocalState, NodeRole, Service, Volume, VolumeLocation, escape};
+use shoal_api::{LocalState, NodeRole, Service, Volume, VolumeLocation, escape};
+use shoal_client::Client;
+use shoal_client::node::{NodeRuntime, concurrently};
+use shoal_client::volume::locations;
 use shoal_docker_model::resolve::resolve;
 use tokio::time::timeout;
 
-use super::locations;
-use crate::client::Client;
-use crate::node_runtime::{NodeRuntime, for_each};
 use crate::sentence;
 
 /// Which nodes a command is about.
@@ -39,7 +39,7 @@ pub struct Inventory<'a> {
 impl Scope {
     /// Asks the nodes, and says on stderr which do not respond.
     pub async fn list<'a>(&self, client: &'a Client, sizes: bool) -> Result<Inventory<'a>> {
-        let info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let info = client.info().await?;
         let on_manager = info.state() == LocalState::Active && info.role() == NodeRole::Manager;
         // Without a quorum, this host can still be asked by its name.
         let is_own = !self.node.is_empty() && self.node.iter().all(|word| *word == info.name);
@@ -54,8 +54,7 @@ impl Scope {
             nodes.iter().map(|node| NodeRuntime::of(client, node, &info.node_id)).collect()
         };
         let default_node = if let [only] = &runtimes[..] { only.clone() } else { own };
-        let listed =
-            for_each(&runtimes, async |it: &NodeRuntime<'_>| it.volumes(sizes).await).await;
+        let listed = concurrently(runtimes.iter().map(|it| it.volumes(sizes)).collect()).await;
         let (mut volumes, mut silent) = (Vec::new(), Vec::new());
         for (runtime, listed) in runtimes.into_iter().zip(listed) {
             match listed {

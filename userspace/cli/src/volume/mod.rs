@@ -7,24 +7,23 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 use shoal_api::Volume;
 use shoal_api::volume_use::Usage;
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::{rfc3339, size};
 
 use self::inventory::Scope;
-use crate::client::Client;
-use crate::human::{rfc3339, size};
 use crate::inspect::formatted;
 use crate::listing::{Format, Listing, Output};
 use crate::say;
 
 mod archive;
+mod copies;
 mod inventory;
-pub mod locations;
-mod members;
 mod moving;
+mod progress;
 mod prune;
 mod reset;
 mod rm;
-mod transfer;
 
 const COLUMNS: &[(&str, &str)] = &[
     ("DRIVER", "Driver"),
@@ -77,7 +76,7 @@ pub enum Verb {
     #[command(visible_alias = "mv")]
     Move(moving::Args),
     /// Let a volume's tasks start on another node, without its data. Nothing is deleted.
-    Abandon(locations::AbandonArgs),
+    Abandon(copies::AbandonArgs),
     /// Delete a bound volume's data, and let its task start with an empty volume.
     Reset(reset::Args),
 }
@@ -106,7 +105,7 @@ pub async fn run(client: &Client, verb: Verb) -> Result<()> {
         Verb::Export(args) => archive::export(client, args).await,
         Verb::Import(args) => archive::import(client, args).await,
         Verb::Move(args) => moving::run(client, &args).await,
-        Verb::Abandon(args) => locations::abandon(client, &args).await,
+        Verb::Abandon(args) => copies::abandon(client, &args).await,
         Verb::Reset(args) => reset::run(client, &args).await,
         Verb::Prune(args) => prune::run(client, &args).await,
     }
@@ -139,7 +138,7 @@ async fn ls(
             Some(Usage::Unverified) => "unknown",
             Some(_) => "in use",
         };
-        let copy = locations::describe(&found.1, inventory.location(&found));
+        let copy = copies::describe(&found.1, inventory.location(&found));
         let (node, volume) = found;
         let mut cells = vec![volume.driver, volume.name.clone(), node.name, status.to_owned()];
         cells.extend(sizes.then(|| volume.bytes.map_or_else(|| "N/A".to_owned(), size)));

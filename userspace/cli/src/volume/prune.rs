@@ -6,11 +6,11 @@
 use anyhow::{Result, ensure};
 use serde_json::json;
 use shoal_api::escape;
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::size;
 
 use super::inventory::Scope;
-use crate::client::Client;
-use crate::human::size;
 use crate::inspect::formatted;
 use crate::listing::Format;
 use crate::output::confirm;

@@ -1,14 +1,14 @@
 //! `shoal volume reset`: deletes the data of a bound volume, and lets its task start empty.
 
 use anyhow::{Context as _, Result, ensure};
+use shoal_api::ResetVolume;
 use shoal_api::features::Feature;
 use shoal_api::update_volume_location_request::Action;
-use shoal_api::{InfoRequest, ResetVolume};
+use shoal_client::Client;
+use shoal_client::node::NodeRuntime;
+use shoal_client::volume::locations;
 use shoal_docker_model::resolve::resolve;
 
-use super::locations;
-use crate::client::Client;
-use crate::node_runtime::NodeRuntime;
 use crate::output::confirm;
 use crate::say;
 use crate::service::feature_gate;
@@ -35,7 +35,7 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     let node = resolve(&id, &nodes).with_context(|| {
         format!("the node of volume {name} was removed: run `shoal volume abandon {name}`")
     })?;
-    let own = client.local().await?.info(InfoRequest {}).await?.into_inner().node_id;
+    let own = client.info().await?.node_id;
     let runtime = NodeRuntime::of(client, node, &own);
     let (host, reset) = (&runtime.name, |dry_run| Action::Reset(ResetVolume { dry_run }));
     locations::update(client, name, &id, reset(true)).await?;

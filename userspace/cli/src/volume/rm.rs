@@ -4,10 +4,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use shoal_api::Volume;
 use shoal_api::update_volume_location_request::Action;
 use shoal_api::volume_use::Usage;
+use shoal_client::Client;
+use shoal_client::volume::locations;
 
 use super::inventory::{Inventory, Scope};
-use super::locations;
-use crate::client::Client;
 use crate::each::each;
 
 /// Flags and arguments of `shoal volume rm`.

@@ -19,6 +19,7 @@ pub async fn check(State(daemon): State<Daemon>, request: Request) -> Result<Res
     let registry = address.and_then(|(_, it)| it.as_str()).unwrap_or_default().to_owned();
     daemon
         .images()
+        .await?
         .check_login(CheckLoginRequest { registry, registry_auth: URL_SAFE.encode(body) })
         .await?;
     Ok(ok(&json!({ "Status": "Login Succeeded", "IdentityToken": "" })))

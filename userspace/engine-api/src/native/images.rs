@@ -35,7 +35,7 @@ fn familiar(name: &str) -> String {
 
 /// All of this node.
 pub async fn all(daemon: &Daemon) -> Result<Vec<Image>, Error> {
-    Ok(daemon.images().list(ListImagesRequest {}).await?.into_inner().images)
+    Ok(daemon.images().await?.list(ListImagesRequest {}).await?.into_inner().images)
 }
 
 /// An image's configuration; null if it cannot be read.
@@ -106,7 +106,7 @@ pub async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response
 
 pub async fn inspect(State(daemon): State<Daemon>, Word(path): Word) -> Result<Response, Error> {
     let image = path.strip_suffix("/json").ok_or_else(|| Error::missing(MISSING))?.to_owned();
-    let answer = daemon.images().get(GetImageRequest { image }).await?.into_inner();
+    let answer = daemon.images().await?.get(GetImageRequest { image }).await?.into_inner();
     let image = answer.image.ok_or_else(|| Error::unexpected("image"))?;
     let config = config(&image);
     let mut shown = shown(&image);
@@ -128,7 +128,7 @@ pub async fn remove(
     query: Query,
 ) -> Result<Response, Error> {
     let request = RemoveImageRequest { image, force: query.is_true("force") };
-    Ok(ok(&removal(daemon.images().remove(request).await?.get_ref())))
+    Ok(ok(&removal(daemon.images().await?.remove(request).await?.get_ref())))
 }
 
 /// What a removal did, a step each.
@@ -157,7 +157,7 @@ pub async fn pull(
     };
     let shown = Reference::parse(&image).map_err(Error::bad)?.familiar();
     let request = PullImageRequest { image, registry_auth };
-    let progress = daemon.images().pull(request).await?.into_inner();
+    let progress = daemon.images().await?.pull(request).await?.into_inner();
     let lines = progress.map(move |progress| {
         let lines = match progress {
             Ok(progress) => lines(&progress, &shown),
@@ -194,7 +194,7 @@ pub async fn load(State(daemon): State<Daemon>, request: Request) -> Result<Resp
         }
         Ok::<_, Error>(())
     };
-    let mut images = daemon.images();
+    let mut images = daemon.images().await?;
     let loading = async { Ok(images.load(ReceiverStream::new(sent)).await?.into_inner()) };
     let (loaded, ()) = tokio::try_join!(loading, reading)?;
     let told = |image: &LoadedImage| match &image.names[..] {

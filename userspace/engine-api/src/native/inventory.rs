@@ -135,7 +135,7 @@ pub enum Depth {
 async fn ask(daemon: &Daemon, depth: Depth) -> Result<ListOwnTasksResponse, Error> {
     let request =
         ListOwnTasksRequest { details: depth >= Depth::Details, sizes: depth >= Depth::Sizes };
-    let mut local = daemon.local().max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut local = daemon.local().await?.max_decoding_message_size(MESSAGE_BYTES_MAX);
     Ok(local.list_own_tasks(request).await?.into_inner())
 }
 

@@ -51,7 +51,7 @@ pub async fn kill(
         None | Some(SIGKILL) => end(&daemon, &container, Some(SIGKILL), None).await?,
         Some(signal) => {
             let request = SignalOwnTaskRequest { task_id: container.task.id.clone(), signal };
-            was_running(daemon.local().signal_own_task(request).await)?
+            was_running(daemon.local().await?.signal_own_task(request).await)?
         }
     };
     was_running.then_some(StatusCode::NO_CONTENT).ok_or_else(|| not_running(&container))
@@ -66,7 +66,7 @@ async fn end(
 ) -> Result<bool, Error> {
     let (task_id, signal) = (container.task.id.clone(), signal.unwrap_or_default());
     let request = StopOwnTaskRequest { task_id, signal, timeout_ns };
-    was_running(daemon.local().stop_own_task(request).await)
+    was_running(daemon.local().await?.stop_own_task(request).await)
 }
 
 fn was_running<T>(answer: Result<T, Status>) -> Result<bool, Error> {

@@ -98,7 +98,7 @@ pub async fn prune_images(State(daemon): State<Daemon>, query: Query) -> Result<
     };
     let pruned = match filters.has("label") || filters.has("label!") {
         true => prune_labelled(&daemon, request, &filters).await?,
-        false => daemon.images().prune(request).await?.into_inner(),
+        false => daemon.images().await?.prune(request).await?.into_inner(),
     };
     let removed: Vec<Value> = pruned.removed.iter().flat_map(images::removal).collect();
     let removed = Some(removed).filter(|removed| !removed.is_empty());
@@ -121,7 +121,7 @@ async fn prune_labelled(
     for image in images::all(daemon).await?.into_iter().filter(goes) {
         // By force, for all its names. A task that has begun meanwhile keeps its files.
         let request = RemoveImageRequest { image: image.id.clone(), force: true };
-        match daemon.images().remove(request).await {
+        match daemon.images().await?.remove(request).await {
             Ok(removed) => {
                 pruned.removed.push(removed.into_inner());
                 pruned.freed_bytes += image.bytes;

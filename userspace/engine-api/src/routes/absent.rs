@@ -40,7 +40,7 @@ pub async fn absent(State(daemon): State<Daemon>, request: Request) -> Response 
         // Only an engine that runs tasks has volumes of services.
         match daemon.info().await {
             Ok(info) => engine = engine.filter(|_| !info.runtime.starts_with("docker")),
-            Err(error) => return error.into_response(),
+            Err(error) => return Error::from(error).into_response(),
         }
     }
     let line = match engine {

@@ -15,10 +15,11 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::{Stream, StreamExt as _};
 use shoal_api::events::Message;
-use shoal_api::{Kind, WatchRequest, WatchResponse};
+use shoal_api::{Kind, WatchResponse};
+use shoal_client::events::{Start, Update, Updates, follow};
 use shoal_docker_model::filter::Filters;
 use shoal_docker_model::time;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use crate::daemon::Daemon;
 use crate::error::Error;
@@ -49,9 +50,8 @@ const NAMES: [&str; 10] = [
 ];
 /// When a client wants only what has happened, the log counts as read after so long without more.
 const SILENCE: Duration = Duration::from_millis(500);
-/// Managers that elect a leader have one again soon: a watch that breaks off begins again.
-const AGAIN: Duration = Duration::from_millis(500);
-const TRIES: usize = 60;
+/// How long the managers may be without a leader before the stream ends.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn events(
     State(daemon): State<Daemon>,
@@ -63,14 +63,16 @@ async fn events(
     let since = time::parse(query.get("since"))?;
     let until = time::parse(query.get("until"))?;
     let path = request.uri().to_string();
-    let watch = watch(&daemon, 0, since.is_some()).await;
+    let start = if since.is_some() { Start::Oldest } else { Start::Now };
+    let watch = follow(&daemon, &KINDS, start, RECONNECT_TIMEOUT).await;
     let others = match &daemon.engine {
         Some(engine) => engine.lines(&path, version).await,
         None => None,
     };
+    let is_no_manager = |status: &Status| status.code() == Code::FailedPrecondition;
     let watch = match watch {
         // A host that manages nothing has its containers' all the same.
-        Err(status) if others.is_some() || status.code() == Code::FailedPrecondition => None,
+        Err(error) if others.is_some() || error.downcast_ref().is_some_and(is_no_manager) => None,
         watch => Some(watch?),
     };
     let (lost, is_lost) = oneshot::channel::<()>();
@@ -80,7 +82,7 @@ async fn events(
             futures::stream::empty().boxed()
         }
         None => {
-            let tasks = of_tasks(daemon.clone(), Arc::clone(&filters), since, until);
+            let tasks = of_tasks(daemon, Arc::clone(&filters), since, until);
             // A client comes back for the cluster's events only when its stream ends.
             if watch.is_some() && until.is_none() {
                 tasks.take_until(is_lost).boxed()
@@ -91,9 +93,7 @@ async fn events(
     };
     let listening = watch.map(|watch| Listening {
         _lost: lost,
-        daemon,
         watch,
-        seen: 0,
         filters,
         since: since.unwrap_or_default(),
         until,
@@ -124,24 +124,10 @@ fn of_tasks(
     })
 }
 
-/// All that happens after a batch; 0 is from now on.
-async fn watch(
-    daemon: &Daemon,
-    after_index: u64,
-    oldest: bool,
-) -> Result<Streaming<WatchResponse>, Status> {
-    let kinds = KINDS.map(i32::from).to_vec();
-    let request = WatchRequest { after_index, kinds, include_old: true, oldest };
-    Ok(daemon.control().watch(request).await?.into_inner())
-}
-
 struct Listening {
     /// Tells by its end that no more comes.
     _lost: oneshot::Sender<()>,
-    daemon: Daemon,
-    watch: Streaming<WatchResponse>,
-    /// Index of the last batch.
-    seen: u64,
+    watch: Updates,
     filters: Arc<Filters>,
     since: u64,
     until: Option<u64>,
@@ -150,20 +136,11 @@ struct Listening {
 impl Listening {
     /// One batch, from the next manager where one is lost; `None` at the end.
     async fn batch(&mut self) -> Option<WatchResponse> {
-        for _ in 0..TRIES {
-            if let Ok(Some(batch)) = self.watch.message().await {
-                self.seen = batch.index;
+        loop {
+            if let Update::Batch(batch) = self.watch.next().await?.ok()? {
                 return Some(batch);
             }
-            tokio::time::sleep(AGAIN).await;
-            match watch(&self.daemon, self.seen, false).await {
-                Ok(watch) => self.watch = watch,
-                // What was missed is forgotten.
-                Err(status) if status.code() == Code::OutOfRange => self.seen = 0,
-                Err(_) => {}
-            }
         }
-        None
     }
 
     /// The events of one batch; `None` at the end.

@@ -44,7 +44,7 @@ fn made() -> Router<Daemon> {
 
 /// The running task of this node that a word means.
 pub(super) async fn find(daemon: &Daemon, word: &str) -> Result<FindTaskResponse, Error> {
-    let found = daemon.local().find_task(FindTaskRequest { task: word.to_owned() }).await?;
+    let found = daemon.local().await?.find_task(FindTaskRequest { task: word.to_owned() }).await?;
     Ok(found.into_inner())
 }
 
@@ -129,7 +129,7 @@ pub(super) async fn running(daemon: &Daemon, word: &str) -> Result<Option<Task>,
     if word.is_empty() || !is_manager(&daemon.info().await?) {
         return Ok(None);
     }
-    let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
+    let tasks = daemon.tasks().await?;
     Ok(task_named(&tasks, word).or_else(|| task_in_container(&tasks, word)).cloned())
 }
 

@@ -80,7 +80,7 @@ impl File {
 
     /// A config with its data, which the managers leave out of lists.
     async fn config(daemon: &Daemon, config_id: String) -> Result<Self, Error> {
-        let answer = daemon.control().get_config(GetConfigRequest { config_id }).await?;
+        let answer = daemon.control().await?.get_config(GetConfigRequest { config_id }).await?;
         Ok(answer.into_inner().config.ok_or_else(|| Error::unexpected("config"))?.into())
     }
 
@@ -103,7 +103,7 @@ const READS_AT_ONCE: usize = 8;
 
 async fn list(State(daemon): State<Daemon>, Of(kind): Of, query: Query) -> Result<Response, Error> {
     let filters = Filters::read(query.get("filters"), &FILTERS)?;
-    let mut control = daemon.control();
+    let mut control = daemon.control().await?;
     let mut files: Vec<File> = match kind {
         FileKind::Secret => {
             let listed = control.list_secrets(ListRequest {}).await?.into_inner().secrets;
@@ -135,7 +135,7 @@ async fn create(
     Of(kind): Of,
     Json(spec): Json<FileSpec>,
 ) -> Result<Response, Error> {
-    let (spec, mut control) = (Some(spec.into_cluster()?), daemon.control());
+    let (spec, mut control) = (Some(spec.into_cluster()?), daemon.control().await?);
     let id = match kind {
         FileKind::Secret => {
             let answer = control.create_secret(CreateSecretRequest { spec }).await?.into_inner();
@@ -168,7 +168,7 @@ async fn remove(
     Word(word): Word,
 ) -> Result<StatusCode, Error> {
     let id = File::find(&daemon, kind, &word).await?.id;
-    let mut control = daemon.control();
+    let mut control = daemon.control().await?;
     match kind {
         FileKind::Secret => {
             control.remove_secret(RemoveSecretRequest { secret_id: id }).await?;
@@ -190,7 +190,7 @@ async fn update(
     let version = query.version(kind.word())?;
     let spec = Some(spec.into_cluster()?);
     let id = File::find(&daemon, kind, &word).await?.id;
-    let mut control = daemon.control();
+    let mut control = daemon.control().await?;
     match kind {
         FileKind::Secret => {
             let request = UpdateSecretRequest { secret_id: id, version, spec };

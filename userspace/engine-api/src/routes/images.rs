@@ -5,7 +5,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::get;
 use serde_json::{Value, json};
-use shoal_api::{Platform, Reference, ResolveImageRequest, ResolveImageResponse};
+use shoal_api::{Platform, Reference, ResolveImageRequest};
 
 use crate::body::ok;
 use crate::daemon::Daemon;
@@ -16,16 +16,6 @@ use crate::request::{Login, Word};
 pub fn routes() -> Router<Daemon> {
     // A name has slashes.
     Router::new().route("/distribution/{*name}", get(distribution))
-}
-
-/// Asks an image's registry.
-pub async fn resolve(
-    daemon: &Daemon,
-    image: &str,
-    login: &str,
-) -> Result<ResolveImageResponse, Error> {
-    let request = ResolveImageRequest { image: image.to_owned(), registry_auth: login.to_owned() };
-    Ok(daemon.images().resolve(request).await?.into_inner())
 }
 
 /// Gives images to what runs this node's tasks, whatever else is on the host.
@@ -47,7 +37,8 @@ async fn distribution(
 ) -> Result<Response, Error> {
     let image = path.strip_suffix("/json").ok_or_else(|| Error::not_found("page not found"))?;
     Reference::parse(image).map_err(Error::bad)?;
-    let resolved = resolve(&daemon, image, &login).await?;
+    let request = ResolveImageRequest { image: image.to_owned(), registry_auth: login };
+    let resolved = daemon.images().await?.resolve(request).await?.into_inner();
     let platform = |it: &Platform| json!({ "architecture": it.architecture, "os": it.os });
     let platforms: Vec<Value> = resolved.platforms.iter().map(platform).collect();
     Ok(ok(&json!({

@@ -6,10 +6,10 @@ mod containers;
 mod events;
 mod execs;
 mod files;
+pub mod grpc;
 mod images;
 mod networks;
 mod nodes;
-mod runtime;
 mod services;
 mod swarm;
 mod system;
@@ -47,6 +47,6 @@ pub fn for_others(daemon: Daemon) -> Router {
         .route("/_ping", get(system::ping))
         .route("/images/load", post(images::load))
         .merge(execs::for_others())
-        .merge(runtime::for_others())
+        .merge(grpc::for_others())
         .with_state(daemon)
 }

@@ -89,11 +89,13 @@ async fn list(
     };
     let (mut networks, is_all) = match daemon.networks().await {
         Ok(networks) => (networks, true),
-        Err(error) if others.is_none() && is_manager(&daemon.info().await?) => return Err(error),
+        Err(error) if others.is_none() && is_manager(&daemon.info().await?) => {
+            return Err(error.into());
+        }
         Err(_) => (own(&daemon).await?, false),
     };
     if filters.has("dangling") {
-        let services = if is_all { Some(daemon.services().await?.services) } else { None };
+        let services = if is_all { Some(daemon.services().await?) } else { None };
         networks.retain(|network| {
             let is_dangling = services.as_ref().is_some_and(|it| network.is_dangling(it));
             filters.any("dangling", |word| matches!(word, "true" | "1") == is_dangling)
@@ -126,7 +128,7 @@ async fn create(
     let spec = request.into_cluster()?;
     let mut warnings: Vec<String> = network_warnings(&spec).into_iter().map(|it| it.text).collect();
     let request = CreateNetworkRequest { spec: Some(spec) };
-    let answer = daemon.control().create_network(request).await?.into_inner();
+    let answer = daemon.control().await?.create_network(request).await?.into_inner();
     warnings.extend(answer.warnings);
     let network = answer.network.ok_or_else(|| Error::unexpected("network"))?;
     Ok(json(StatusCode::CREATED, &json!({ "Id": network.id, "Warning": warnings.join("; ") })))
@@ -211,8 +213,8 @@ async fn inspect(
     let own = inventory::containers(&daemon, Depth::Details).await?;
     shown["Containers"] = document::containers(&network, own.iter().map(|it| &it.task));
     if query.is_true("verbose") && is_manager(&daemon.info().await?) {
-        let tasks = daemon.tasks(Vec::new(), Vec::new()).await?;
-        let (services, nodes) = (daemon.services().await?.services, daemon.nodes().await?.nodes);
+        let tasks = daemon.tasks().await?;
+        let (services, nodes) = (daemon.services().await?, daemon.nodes().await?);
         let everybody = Everybody::new(services, tasks, nodes);
         shown["Services"] = everybody.services_on(&network);
         shown["Peers"] = everybody.peers_of(&network);
@@ -245,7 +247,7 @@ async fn prune(
     let mut names = Vec::new();
     for network in networks.iter().filter(|network| is_prunable(network, &filters, until)) {
         let request = RemoveNetworkRequest { network_id: network.id.clone() };
-        match daemon.control().remove_network(request).await {
+        match daemon.control().await?.remove_network(request).await {
             Ok(_) => names.push(json!(network.name())),
             // In use, most likely. What is gone by now is to be told in any case.
             Err(status) => debug!(network = network.name(), %status, "failed to prune"),
@@ -287,7 +289,7 @@ async fn remove(
     let late = Instant::now() + ENDING;
     loop {
         let request = RemoveNetworkRequest { network_id: network_id.clone() };
-        match daemon.control().remove_network(request).await {
+        match daemon.control().await?.remove_network(request).await {
             Ok(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
             Err(status) if is_ending(&status) && Instant::now() < late => {
                 tokio::time::sleep(POLL_INTERVAL).await;

@@ -30,7 +30,7 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
     let filters = Filters::read(query.get("filters"), &FILTERS)?;
     filters.check("role", &["manager", "worker"])?;
     filters.check("membership", &["accepted", "pending"])?;
-    let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
+    let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.list_nodes())?;
     let (managers, roots) = (Managers::of(&listed), Roots::of(&cluster));
     let nodes = listed.nodes.iter().filter(|node| filters.admits_node(node));
     Ok(ok(&nodes.map(|node| document::node(node, &managers, &roots)).collect::<Vec<_>>()))
@@ -38,7 +38,7 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
 
 async fn inspect(State(daemon): State<Daemon>, Word(id): Word) -> Result<Response, Error> {
     // Who leads, and whom the leader reaches, comes with the list alone.
-    let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
+    let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.list_nodes())?;
     let managers = Managers::of(&listed);
     let node = resolve(&id, &listed.nodes)?;
     Ok(ok(&document::node(node, &managers, &Roots::of(&cluster))))
@@ -51,7 +51,7 @@ async fn remove(
 ) -> Result<StatusCode, Error> {
     let node: Node = daemon.find(&id).await?;
     let request = RemoveNodeRequest { node_id: node.id, force: query.is_true("force") };
-    daemon.control().remove_node(request).await?;
+    daemon.control().await?.remove_node(request).await?;
     Ok(StatusCode::OK)
 }
 
@@ -68,6 +68,6 @@ async fn update(
         spec.name = node.spec.map(|stored| stored.name).unwrap_or_default();
     }
     let request = UpdateNodeRequest { node_id: node.id, version, spec: Some(spec) };
-    daemon.control().update_node(request).await?;
+    daemon.control().await?.update_node(request).await?;
     Ok(StatusCode::OK)
 }

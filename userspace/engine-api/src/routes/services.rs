@@ -8,15 +8,16 @@ use axum::routing::{get, post};
 use serde_json::json;
 use shoal_api::validate::service_warnings;
 use shoal_api::{
-    BRIDGE, CreateServiceRequest, Network, NetworkAttachmentConfig, Platform, PullOptions,
-    Reference, RemoveServiceRequest, Service, ServiceSpec, UpdateServiceRequest,
+    CreateServiceRequest, PullOptions, RemoveServiceRequest, Service, ServiceSpec,
+    UpdateServiceRequest,
 };
+use shoal_client::preflight;
+use shoal_client::spec::{pin_image, resolve_networks, set_platforms, unknown_addresses};
 use shoal_docker_model as docker;
 use shoal_docker_model::document;
 use shoal_docker_model::filter::Filters;
-use shoal_docker_model::resolve::position;
+use shoal_docker_model::resolve::ResolveError;
 
-use super::images;
 use crate::body::{Json, json, ok};
 use crate::daemon::Daemon;
 use crate::error::Error;
@@ -47,8 +48,8 @@ async fn list(
 ) -> Result<Response, Error> {
     let filters = Filters::read(query.get("filters"), &FILTERS)?;
     let counts = version >= STATUS && query.flag("status")?;
-    let listed = daemon.services().await?;
-    let both = listed.services.iter().zip(&listed.statuses);
+    let (services, statuses) = daemon.services_with_status().await?;
+    let both = services.iter().zip(&statuses);
     let shown =
         both.filter(|(service, _)| filters.admits_service(service)).map(|(service, status)| {
             let mut shown = document::service(service, false);
@@ -71,32 +72,8 @@ async fn inspect(
 
 async fn remove(State(daemon): State<Daemon>, Word(id): Word) -> Result<StatusCode, Error> {
     let service_id = daemon.find::<Service>(&id).await?.id;
-    daemon.control().remove_service(RemoveServiceRequest { service_id }).await?;
+    daemon.control().await?.remove_service(RemoveServiceRequest { service_id }).await?;
     Ok(StatusCode::OK)
-}
-
-/// Puts ids in the place of what the client calls networks, as specs have them.
-async fn identify(
-    daemon: &Daemon,
-    attachments: &mut [NetworkAttachmentConfig],
-) -> Result<(), Error> {
-    let targets = attachments.iter().map(|attachment| attachment.target.clone());
-    let networks: Vec<Network> = daemon.meant(targets.collect()).await?;
-    for attachment in attachments {
-        if attachment.is_bridge() && networks.iter().all(|network| network.name() != BRIDGE) {
-            continue;
-        }
-        let target = &attachment.target;
-        attachment.target = match position(target, &networks).map_err(Error::from) {
-            Ok(place) => networks[place].id.clone(),
-            // Docker's engines answer 500 for a network that is not there.
-            Err(error) if error.status == StatusCode::NOT_FOUND => {
-                return Err(Error { status: StatusCode::INTERNAL_SERVER_ERROR, ..error });
-            }
-            Err(error) => return Err(error),
-        };
-    }
-    Ok(())
 }
 
 /// What a client's spec becomes before the cluster gets it.
@@ -112,47 +89,40 @@ async fn complete(
     let mut spec = sent.into_cluster(stored)?;
     docker::keep_newer_fields(&mut spec, stored, version.0);
     let mut warnings: Vec<String> = service_warnings(&spec).into_iter().map(|it| it.text).collect();
+    let mut labelled = spec.clone();
+    // The managers report a wrong label.
+    let _ = shoal_api::labels::apply(&mut labelled, stored);
     // Not refused: `docker stack deploy` sends the file's number each time.
     if stored.is_some_and(|stored| stored.replicas != spec.replicas) {
-        let mut labelled = spec.clone();
-        let _ = shoal_api::labels::apply(&mut labelled, stored);
-        let kept = labelled.autoscale.filter(|_| spec.autoscale.is_some());
+        let kept = labelled.autoscale.as_ref().filter(|_| spec.autoscale.is_some());
         warnings.extend(kept.map(|it| format!("the replicas are ignored, since {}", it.refusal())));
     }
     let Some(task) = spec.task.as_deref_mut() else { return Ok((spec, warnings)) };
-    identify(daemon, &mut task.networks).await?;
-    let Some(container) = &mut task.container else { return Ok((spec, warnings)) };
-    if version < PINS {
-        match pin(daemon, &container.image, &login).await {
-            Some((image, platforms)) => {
-                container.image = image;
-                task.placement.get_or_insert_default().platforms = platforms;
+    // An unknown network is status 500, as with Docker's engines.
+    let networks = task.networks.iter_mut().map(|it| &mut it.target).collect();
+    resolve_networks(daemon, networks).await.map_err(|error| {
+        match error.downcast::<ResolveError>().map(Error::from) {
+            Ok(error) if error.status == StatusCode::NOT_FOUND => {
+                Error { status: StatusCode::INTERNAL_SERVER_ERROR, ..error }
             }
-            None => warnings.extend(unpinned(&container.image)),
+            converted => converted.unwrap_or_else(Error::from),
         }
-    }
+    })?;
+    let Some(container) = &mut task.container else { return Ok((spec, warnings)) };
+    let pinned = match version < PINS {
+        true => pin_image(daemon, &mut container.image, &login).await,
+        false => Ok(Vec::new()),
+    };
     // An empty one keeps the stored login, if the image stays at its registry.
     container.pull_options = Some(PullOptions { registry_auth: login });
+    match pinned {
+        Ok(platforms) if platforms.is_empty() => {}
+        Ok(platforms) => set_platforms(&mut spec, &platforms),
+        Err(warning) => warnings.push(warning.to_string()),
+    }
+    warnings.extend(unknown_addresses(daemon, labelled.ports()).await);
+    warnings.extend(preflight::check_write(daemon, stored, &spec).await?);
     Ok((spec, warnings))
-}
-
-/// The image with the digest that its registry knows it by now, and the machines that it is for.
-async fn pin(daemon: &Daemon, image: &str, login: &str) -> Option<(String, Vec<Platform>)> {
-    let name = Reference::parse(image).ok().filter(|name| name.digest().is_none())?;
-    let resolved = images::resolve(daemon, image, login).await.ok()?;
-    Some((name.pinned(&resolved.digest).familiar(), resolved.platforms))
-}
-
-/// Docker's warning for an image whose digest nobody knows. Directories of nodes have none.
-fn unpinned(image: &str) -> Option<String> {
-    let name = Reference::parse(image).ok()?;
-    name.digest().is_none().then(|| {
-        format!(
-            "image {image} could not be accessed on a registry to record\nits digest. Each node \
-             will access {image} independently,\npossibly leading to different nodes running \
-             different\nversions of the image.\n"
-        )
-    })
 }
 
 async fn create(
@@ -162,7 +132,8 @@ async fn create(
     Json(sent): Json<docker::ServiceSpec>,
 ) -> Result<Response, Error> {
     let (spec, mut warnings) = complete(&daemon, version, login, sent, None).await?;
-    let answer = daemon.control().create_service(CreateServiceRequest { spec: Some(spec) }).await?;
+    let answer =
+        daemon.control().await?.create_service(CreateServiceRequest { spec: Some(spec) }).await?;
     let answer = answer.into_inner();
     warnings.extend(answer.warnings);
     let service = answer.service.ok_or_else(|| Error::unexpected("service"))?;
@@ -206,7 +177,7 @@ async fn update(
         resume: false,
         force: false,
     };
-    warnings.extend(daemon.control().update_service(request).await?.into_inner().warnings);
+    warnings.extend(daemon.control().await?.update_service(request).await?.into_inner().warnings);
     let warnings = Some(warnings).filter(|warnings| !warnings.is_empty());
     Ok(ok(&json!({ "Warnings": warnings })))
 }

@@ -67,7 +67,7 @@ fn listen(addr: String) -> String {
 }
 
 async fn inspect(State(daemon): State<Daemon>) -> Result<Response, Error> {
-    let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.nodes())?;
+    let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.list_nodes())?;
     let mut shown = document::cluster(&cluster, &listed.nodes);
     shown["JoinTokens"] = document::tokens(&cluster);
     Ok(ok(&shown))
@@ -101,7 +101,7 @@ async fn init(
         root,
         ignore_docker_user: false,
     };
-    Ok(ok(&daemon.local().init(request).await?.into_inner().node_id))
+    Ok(ok(&daemon.local().await?.init(request).await?.into_inner().node_id))
 }
 
 async fn join(State(daemon): State<Daemon>, Json(join): Json<Join>) -> Result<StatusCode, Error> {
@@ -114,12 +114,12 @@ async fn join(State(daemon): State<Daemon>, Json(join): Json<Join>) -> Result<St
         availability: word_or_default::<NodeAvailability>(&join.availability)?.into(),
         ignore_docker_user: false,
     };
-    daemon.local().join(request).await?;
+    daemon.local().await?.join(request).await?;
     Ok(StatusCode::OK)
 }
 
 async fn leave(State(daemon): State<Daemon>, query: Query) -> Result<StatusCode, Error> {
-    daemon.local().leave(LeaveRequest { force: query.is_true("force") }).await?;
+    daemon.local().await?.leave(LeaveRequest { force: query.is_true("force") }).await?;
     Ok(StatusCode::OK)
 }
 
@@ -127,7 +127,7 @@ async fn unlock(
     State(daemon): State<Daemon>,
     Json(unlock): Json<Unlock>,
 ) -> Result<StatusCode, Error> {
-    daemon.local().unlock(UnlockRequest { unlock_key: unlock.key }).await?;
+    daemon.local().await?.unlock(UnlockRequest { unlock_key: unlock.key }).await?;
     Ok(StatusCode::OK)
 }
 
@@ -153,11 +153,11 @@ async fn update(
         rotate_unlock_key,
         ..UpdateClusterRequest::default()
     };
-    daemon.control().update_cluster(request).await?;
+    daemon.control().await?.update_cluster(request).await?;
     Ok(StatusCode::OK)
 }
 
 async fn unlock_key(State(daemon): State<Daemon>) -> Result<Response, Error> {
-    let answer = daemon.control().get_unlock_key(GetUnlockKeyRequest {}).await?.into_inner();
+    let answer = daemon.control().await?.get_unlock_key(GetUnlockKeyRequest {}).await?.into_inner();
     Ok(ok(&json!({ "UnlockKey": answer.unlock_key })))
 }

@@ -111,7 +111,7 @@ async fn info(State(daemon): State<Daemon>, version: Version) -> Result<Response
         shown["Warnings"] = own.chain(warnings.into_iter().map(Value::from)).collect();
         return Ok(ok(&shown));
     }
-    let images = daemon.images().list(ListImagesRequest {}).await;
+    let images = daemon.images().await?.list(ListImagesRequest {}).await;
     let images = images.map_or(0, |images| images.into_inner().images.len());
     let tasks = inventory::containers(&daemon, Depth::Tasks).await.unwrap_or_default();
     let running = tasks.iter().filter(|container| container.is_running()).count();
@@ -218,10 +218,10 @@ async fn swarm(daemon: &Daemon, info: &InfoResponse) -> Value {
         return swarm;
     }
     // At once: without a leader each of them waits as long as it may.
-    let (cluster, listed) = match tokio::try_join!(daemon.cluster(), daemon.nodes()) {
+    let (cluster, listed) = match tokio::try_join!(daemon.cluster(), daemon.list_nodes()) {
         Ok(answers) => answers,
         Err(error) => {
-            swarm["Error"] = error.message.into();
+            swarm["Error"] = Error::from(error).message.into();
             return swarm;
         }
     };

@@ -75,13 +75,15 @@ async fn list(State(daemon): State<Daemon>, query: Query) -> Result<Response, Er
     let words = |name: &str| filters.values(name).map(str::to_owned).collect::<Vec<_>>();
     let services: Vec<Service> = match filters.has("service") {
         true => daemon.meant(words("service")).await?,
-        false if current || filters.has("label") => daemon.services().await?.services,
+        false if current || filters.has("label") => daemon.services().await?,
         false => Vec::new(),
     };
     let nodes: Vec<Node> = daemon.meant(words("node")).await?;
     let service_ids = ids(&filters, "service", &services)?;
     let node_ids = ids(&filters, "node", &nodes)?;
-    let tasks = daemon.tasks(service_ids.clone(), node_ids.clone()).await?;
+    let [of_services, on_nodes] =
+        [&service_ids, &node_ids].map(|ids| Vec::from_iter(ids.iter().map(String::as_str)));
+    let tasks = daemon.tasks_of(&of_services, &on_nodes).await?;
     let by_id: BTreeMap<_, _> = services.iter().map(|it| (it.id.as_str(), it)).collect();
     // Tasks have none of their own: those of a stack are found by their services'.
     let has_labels = |task: &Task| {

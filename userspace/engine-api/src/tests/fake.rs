@@ -16,7 +16,7 @@ use tonic::Status;
 use tonic::service::Routes;
 
 use crate::daemon::Daemon;
-use crate::execs::{Enter, Execs};
+use crate::execs::Enter;
 use crate::{routes, server};
 
 /// Runs every command of a client here.
@@ -69,8 +69,12 @@ impl Fake {
 
     /// What a method was asked last.
     pub fn asked<M: Message + Default>(&self, method: &str) -> M {
-        let asked = self.told().asked.get(method).cloned();
-        M::decode(asked.unwrap_or_else(|| panic!("{method} was not asked"))).unwrap()
+        M::decode(self.request(method).unwrap_or_else(|| panic!("{method} was not asked"))).unwrap()
+    }
+
+    /// The body of a method's last request, after the header of its first message.
+    pub fn request(&self, method: &str) -> Option<Bytes> {
+        self.told().asked.get(method).cloned()
     }
 
     async fn respond(self, request: Request) -> Response {
@@ -107,13 +111,7 @@ impl Fake {
 
     /// Sends a request through all that a client's goes through, and gives status and body.
     pub async fn send(&self, request: axum::http::Request<Body>) -> (u16, HeaderMap, Bytes) {
-        let router = routes::all(Daemon {
-            services: self.services(),
-            engine: None,
-            enter: enter(),
-            execs: Execs::default(),
-            is_for_others: false,
-        });
+        let router = routes::all(Daemon::new(self.services(), None, enter()));
         let response = server::answer(router, request).await;
         let (parts, body) = response.into_parts();
         let body = body.collect().await.unwrap().to_bytes();

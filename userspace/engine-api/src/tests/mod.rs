@@ -9,6 +9,7 @@ mod native;
 mod reads;
 mod strange;
 mod streams;
+mod tunnel;
 mod wire;
 mod workers;
 mod writes;

@@ -17,7 +17,6 @@ use tonic::{Status, Streaming};
 use super::cluster::{manager, task};
 use super::fake::enter;
 use crate::daemon::Daemon;
-use crate::execs::Execs;
 use crate::{routes, server};
 
 const PONG: &str = "HTTP/1.1 200 OK\r\nApi-Version: 1.44\r\nContent-Length: 0\r\n\r\n";
@@ -72,13 +71,8 @@ impl Manager {
         fake.answers("Control/ListTasks", ListTasksResponse { tasks });
         fake.refuses("Local/FindTask", Status::not_found("no such task"));
         let workers = Workers { reply, requests: Arc::default() };
-        let router = routes::all(Daemon {
-            services: fake.services().add_service(ProxyServer::new(workers.clone())),
-            engine: None,
-            enter: enter(),
-            execs: Execs::default(),
-            is_for_others: false,
-        });
+        let services = fake.services().add_service(ProxyServer::new(workers.clone()));
+        let router = routes::all(Daemon::new(services, None, enter()));
         Self { router, workers }
     }
 

@@ -98,7 +98,7 @@ pub fn full() -> Value {
     })
 }
 
-fn ready() -> Fake {
+pub fn ready() -> Fake {
     let fake = manager();
     fake.answers(
         "Control/CreateService",

@@ -17,7 +17,7 @@ use shoal_api::{
     StartXdpResponse, StopOwnTaskRequest, StopOwnTaskResponse, SubscribeLogsResponse, TraceEvent,
     TraceRequest, TrafficRequest, TrafficResponse, UnlockRequest, UnlockResponse,
 };
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use shoal_api::{LoadImagesPiece, LoadedImage};
+use shoal_client::Client;
 use tokio::io::{AsyncRead, AsyncReadExt as _, DuplexStream};
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::io::SyncIoBridge;
 
-use crate::client::Client;
 use crate::{Usage, say};
 
 /// Bytes of one piece.

@@ -1,9 +1,9 @@
 //! Findings about the hosts themselves: their settings, NICs and hypervisors.
 
-use shoal_api::{InfoRequest, Node, NodeProgress, NodeState};
+use shoal_api::{Node, NodeProgress, NodeState};
+use shoal_client::Client;
 
 use super::{Finding, State, accuse};
-use crate::client::Client;
 use crate::tunnel_test;
 
 pub(super) fn add_warnings(
@@ -26,7 +26,7 @@ pub(super) async fn check_tunnel(
 ) -> anyhow::Result<()> {
     let counts = |name: &str| nodes.iter().any(|node| node.hostname() == name && is_ready(node));
     for failure in tunnel_test::failures(client, counts).await {
-        let own = client.local().await?.info(InfoRequest {}).await?.into_inner().node_id;
+        let own = client.info().await?.node_id;
         let own = nodes.iter().position(|node| node.id == own).unwrap_or(0);
         accuse(&mut findings[own], failure);
     }

@@ -17,9 +17,9 @@ use shoal_api::{
     Encryption, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle, Task,
     TaskState,
 };
+use shoal_client::Client;
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
 use crate::listing::{Listing, Output, short};
 use crate::{firewall, say};
 
@@ -258,7 +258,7 @@ async fn examine_filters(
     if tasks.is_empty() || nodes.iter().all(Node::filters_host_network) {
         return Ok(());
     }
-    if crate::deny::stored(client).await?.is_empty() {
+    if client.denied().await?.is_empty() {
         let mut filtered = client.services().await?;
         filtered.retain(|it| it.spec.as_ref().is_some_and(|spec| spec.access().is_filtered()));
         tasks.retain(|task| filtered.iter().any(|it| it.id == task.service_id));

@@ -22,7 +22,7 @@ pub mod security;
 use std::time::Duration;
 
 use shoal_api::{
-    Affinity, ContainerSpec, EndpointMode, Platform, ServiceMode, ServiceSpec, TaskSpec, Words as _,
+    Affinity, ContainerSpec, EndpointMode, ServiceMode, ServiceSpec, TaskSpec, Words as _,
 };
 use tokio::time::Instant;
 
@@ -260,14 +260,6 @@ impl Flags {
 /// The container of a spec.
 pub fn container(spec: &mut ServiceSpec) -> &mut ContainerSpec {
     task(spec).container.get_or_insert_default()
-}
-
-/// Has the tasks run where their image can: on nodes of these platforms, or on any for none.
-pub fn place(spec: &mut ServiceSpec, platforms: &[Platform]) {
-    let task = task(spec);
-    if !platforms.is_empty() || task.placement.is_some() {
-        task.placement.get_or_insert_default().platforms = platforms.to_vec();
-    }
 }
 
 /// The task of a spec.

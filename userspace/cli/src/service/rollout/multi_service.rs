@@ -1,29 +1,18 @@
 //! Multi-service rollouts: waits until several services have converged, with a line for each.
-//!
-//! All are looked at in one snapshot, so that fifty services are asked for as often as one, and
-//! each is watched for failure at the same time as the others.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
-use shoal_api::Service;
+use shoal_client::Client;
+use shoal_client::rollout::convergence::Convergence;
+use shoal_client::rollout::{
+    Awaited, Next, Operation, Report, Rollout, explain_failure, wait_for_backends,
+};
 
-use super::{LEADER_TIMEOUT, Next, Operation, PollInterval, Watch, not_run, passes, starts_tasks};
-use crate::client::Client;
-use crate::service::convergence::{Convergence, Snapshot, evaluate};
+use super::not_run;
 use crate::service::flags::WaitPolicy;
 use crate::service::progress::{Progress, overall};
 use crate::service::warnings;
-
-/// A service to wait for.
-pub struct Awaited {
-    /// As it was last written.
-    pub service: Service,
-    /// Whether its tasks may be new, and are to be watched before the last word.
-    pub changed: bool,
-    /// Whether its tasks must have ended well, and not only run.
-    pub until_complete: bool,
-}
+use crate::warn;
 
 /// Waits until all services have converged and shows how far they are. Goes on after an error.
 /// False if Ctrl-C ended the waiting.
@@ -64,65 +53,30 @@ async fn follow(
     progress: &mut Progress,
     left: &mut Unconverged,
 ) -> anyhow::Result<()> {
-    let watch = |awaited: Awaited| {
-        let watch = Watch::new(Operation::Change, awaited.service.spec_version);
-        (awaited, watch)
-    };
     let (services, scheduled): (Vec<_>, Vec<_>) =
-        services.into_iter().partition(|it| match it.changed {
-            true => starts_tasks(&it.service, Operation::Change),
-            false => it.service.schedule().is_none(),
-        });
+        services.into_iter().partition(|it| it.starts_tasks(Operation::Change));
     for job in scheduled.iter().filter(|it| it.changed) {
         progress.tell(&not_run(&job.service));
     }
-    let mut waiting: Vec<(Awaited, Watch)> = services.into_iter().map(watch).collect();
-    let mut interval = PollInterval::default();
     let (mut failed, mut stopped) = (Vec::new(), Vec::new());
-    for (awaited, _) in waiting.iter().filter(|(it, _)| it.changed) {
-        failed.extend(
-            super::backends::wait(client, &awaited.service).await.err().map(|it| it.to_string()),
-        );
+    for awaited in services.iter().filter(|it| it.changed) {
+        let checked = wait_for_backends(client, &awaited.service, warn::print).await;
+        failed.extend(checked.err().map(|it| it.to_string()));
     }
-    let mut answered = Instant::now();
-    while !waiting.is_empty() {
-        interval.tick().await;
-        let ids: Vec<&str> = waiting.iter().map(|(it, _)| it.service.id.as_str()).collect();
-        let asked = async {
-            let services = client.services().await?;
-            let tasks = client.tasks_of(&ids, &[]).await?;
-            let nodes = client.nodes().await?;
-            // Last, so that it is not older than the tasks that it is compared with.
-            anyhow::Ok((services, tasks, nodes, client.status().await?))
-        };
-        let (services, tasks, nodes, status) = match asked.await {
-            Ok(answers) => answers,
-            Err(error) if passes(&error) && answered.elapsed() < LEADER_TIMEOUT => continue,
-            Err(error) => return Err(error),
-        };
-        answered = Instant::now();
-        waiting.retain_mut(|(awaited, watch)| {
-            let name = awaited.service.name();
-            let found = services.iter().find(|service| service.id == awaited.service.id);
-            let convergence = found.map(|service| {
-                let convergence =
-                    evaluate(&Snapshot { service, tasks: &tasks, nodes: &nodes, status: &status });
-                super::warn_of_wait(service, &convergence);
-                if awaited.until_complete { convergence.until_complete() } else { convergence }
-            });
-            let has_flaw =
-                convergence.as_ref().is_some_and(|it| it.lack().is_some() || it.wanted.is_none());
-            let (line, stays) = match convergence {
-                None => (Err("it was removed".to_owned()), false),
-                // The tasks of a paused update may all run, but not as the file says.
-                Some(it) if !awaited.changed && it.converged() && !it.update.0.is_paused() => {
+    let mut rollout = Rollout::new(client, &services, Operation::Change);
+    while let Some(reports) = rollout.poll().await? {
+        for (service, report) in reports {
+            let name = service.name();
+            let ((line, stays), has_flaw) = match report {
+                Report::Removed => ((Err("it was removed".to_owned()), false), false),
+                Report::Unchanged => {
                     left.remove(name);
-                    return false;
+                    continue;
                 }
-                Some(convergence) => match watch.next(&convergence, answered) {
-                    Next::Stop(reason) => (Err(reason), false),
-                    next => tell(&convergence, &next),
-                },
+                Report::Progress(it, next) => {
+                    super::warn_of_wait(service, &it);
+                    (tell(&it, &next), it.lack().is_some() || it.wanted.is_none())
+                }
             };
             let has_failed = line.is_err();
             let line = line.unwrap_or_else(|reason| reason);
@@ -131,18 +85,17 @@ async fn follow(
                 false => progress.tell(&format!("{name}: {line}")),
             }
             if has_failed {
-                stopped.push((awaited.service.clone(), format!("service {name}: {line}")));
+                stopped.push((service, format!("service {name}: {line}")));
             }
             if stays || has_failed {
                 left.insert(name.to_owned(), line);
             } else {
                 left.remove(name);
             }
-            stays
-        });
+        }
     }
     for (service, line) in stopped {
-        failed.extend([line, super::failure::explain(client, &service).await]);
+        failed.extend([line, explain_failure(client, service).await]);
     }
     anyhow::ensure!(failed.is_empty(), failed.join("\n"));
     Ok(())
@@ -154,6 +107,7 @@ fn tell(convergence: &Convergence, next: &Next) -> (Result<String, String>, bool
     let count = lines.first().and_then(|line| line.split_once(": ")).map_or("", |(_, count)| count);
     let line = match next {
         Next::Done => return (Ok(convergence.verdict()), false),
+        Next::Stop(reason) => return (Err(reason.clone()), false),
         Next::Nowhere => {
             let line = "no suitable node; its tasks start as soon as one is available";
             let why =
@@ -180,7 +134,7 @@ mod tests {
     use shoal_api::TaskState;
 
     use super::*;
-    use crate::service::convergence::{Place, PlaceState};
+    use shoal_client::rollout::convergence::{Place, PlaceState};
 
     #[test]
     fn who_waited_too_long_hears_for_what() {

@@ -117,7 +117,7 @@ async fn prepare(
         request.networks.iter().min_by_key(|it| request.local_networks.contains_key(&it.target));
     let first = first.map_or("", |network| &network.target);
     loop {
-        match daemon.local().prepare_container(request.clone()).await {
+        match daemon.local().await?.prepare_container(request.clone()).await {
             Ok(prepared) => return Ok(Some(prepared.into_inner())),
             Err(status) if status.code() != Code::NotFound => return Err(status.into()),
             Err(_) => {}
@@ -302,7 +302,7 @@ async fn change(
         ConnectContainerRequest { key: key.to_owned(), network: Some(network), disconnect };
     // The cluster's network wins a shared name.
     let not_the_clusters = if disconnect { Code::AlreadyExists } else { Code::InvalidArgument };
-    match daemon.local().connect_container(request).await {
+    match daemon.local().await?.connect_container(request).await {
         Ok(_) => Ok(StatusCode::OK.into_response()),
         Err(status) if may_be_local && status.code() == not_the_clusters => {
             Ok(absent(State(daemon), Request::from_parts(parts, Body::from(bytes))).await)

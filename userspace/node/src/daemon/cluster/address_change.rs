@@ -6,7 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use shoal_loops::End;
 
 use super::Cluster;

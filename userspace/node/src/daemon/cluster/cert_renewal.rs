@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use shoal_api::{NodeRole, RenewRequest, RenewResponse, Standing};
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use shoal_identity::{Certificate, Key, Recovery};
 use shoal_loops::{End, supervise};
 use shoal_manager::Manager;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use anyhow::Context as _;
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use shoal_identity::Recovery;
 use shoal_identity::certificate::date;
 use shoal_loops::End;

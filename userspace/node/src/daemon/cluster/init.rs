@@ -8,7 +8,7 @@ use shoal_api::control_client::ControlClient;
 use shoal_api::{
     ClusterSpec, ErrorReason, GetClusterRequest, GetUnlockKeyRequest, InitRequest, InitResponse,
 };
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use shoal_dataplane::Dataplane;
 use shoal_identity::Key;
 use shoal_manager::{Founding, Manager, NewCluster, Vault};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use shoal_api::{ErrorReason, JoinRequest};
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use shoal_dataplane::Dataplane;
 use shoal_identity::{JoinToken, Key};
 use shoal_loops::{End, supervise};

@@ -32,7 +32,7 @@ use shoal_api::{
     FindTaskResponse, ListOwnTasksRequest, ListOwnTasksResponse, NodeDescription, NodeRole, Task,
     VolumeReport,
 };
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use shoal_config::Config;
 use shoal_images::Images;
 use shoal_manager::{Manager, Vault};

@@ -144,13 +144,9 @@ impl Answers {
     /// For the agent.
     pub fn answer(&self) -> TunnelHandler {
         let begun = self.begun.clone();
-        TunnelHandler::new(move |user| {
-            let (answers, gone) = (begun.get().cloned(), user.gone());
-            Box::pin(async move {
-                if let Some(answers) = answers {
-                    answers.answer(user, gone).await;
-                }
-            })
+        TunnelHandler::new(move |user| match begun.get() {
+            Some(answers) => answers.clone().answer(user),
+            None => Box::pin(async {}),
         })
     }
 

@@ -1,7 +1,7 @@
 //! What would stop a valid stack, as far as the cluster's objects tell: ports and volumes that
 //! are taken, placements that no node meets, and templates that cannot be expanded.
 //!
-//! What only a node knows is asked in `preflight`.
+//! What only a node knows is asked in [`preflight`](crate::preflight).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,22 +3,19 @@
 //! Socket forwarding would need a root login, and the daemon would see `sshd` instead of the user.
 
 use std::fmt;
-use std::io::ErrorKind;
 use std::os::fd::OwnedFd;
-use std::os::unix::process::CommandExt as _;
-use std::path::Path;
 use std::process::Command;
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use hyper::Uri;
 use shoal_api::escape;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy, stdin, stdout};
+use tokio::io::AsyncReadExt as _;
 use tokio::net::UnixStream;
 
 /// Precedes the relayed bytes, because a shell's startup files may print first. Other releases
 /// depend on it.
-const BANNER: &[u8] = b"shoal dial-stdio\n";
+pub const BANNER: &[u8] = b"shoal dial-stdio\n";
 const NOISE_BYTES_MAX: usize = 64 << 10;
 /// A dead host must not hang a pipeline, and settings for interactive logins must not apply.
 const OPTIONS: [&str; 5] = [
@@ -88,7 +85,7 @@ impl Destination {
     ///
     /// # Errors
     /// The login or the remote command fails.
-    pub async fn dial(&self) -> Result<UnixStream> {
+    pub(crate) async fn dial(&self) -> Result<UnixStream> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let theirs = OwnedFd::from(theirs);
         let mut ssh = tokio::process::Command::from(self.command())
@@ -116,35 +113,6 @@ impl Destination {
         tokio::spawn(async move { ssh.wait().await });
         Ok(stream)
     }
-}
-
-/// `shoal dial-stdio`. It exits when either side closes.
-///
-/// # Errors
-/// The daemon is unreachable.
-pub async fn relay(socket: &Path) -> Result<()> {
-    let mut daemon = match UnixStream::connect(socket).await {
-        Err(error)
-            if error.kind() == ErrorKind::PermissionDenied && !nix::unistd::geteuid().is_root() =>
-        {
-            let mut sudo = Command::new("sudo");
-            sudo.arg("-n").arg(std::env::current_exe()?).args(["dial-stdio", "--socket"]);
-            return Err(sudo.arg(socket).exec()).context("cannot run sudo");
-        }
-        connected => {
-            connected.with_context(|| format!("cannot connect to {}", socket.display()))?
-        }
-    };
-    let ((mut responses, mut requests), mut input, mut output) =
-        (daemon.split(), stdin(), stdout());
-    output.write_all(BANNER).await?;
-    output.flush().await?;
-    let copied = tokio::select! {
-        copied = copy(&mut input, &mut requests) => copied,
-        copied = copy(&mut responses, &mut output) => copied,
-    };
-    // The thread that reads standard input would block the runtime's shutdown.
-    std::process::exit(copied.is_err().into())
 }
 
 #[cfg(test)]

@@ -74,9 +74,10 @@ fn deployed(text: &str, mut present: Present) -> Present {
 
 /// The changes of a plan, without the table's head.
 fn changes(text: &str, present: &Present) -> Vec<String> {
-    let shown = planned(text, present, true).unwrap().show();
-    let words = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-    shown.lines().filter(|line| !line.starts_with("KIND")).map(words).collect()
+    let plan = planned(text, present, true).unwrap();
+    let unchanged = Some(plan.unchanged()).filter(|count| *count > 0);
+    let rows = plan.changes().into_iter().map(|row| row.join(" "));
+    rows.chain(unchanged.map(|count| format!("unchanged services: {count}"))).collect()
 }
 
 #[test]

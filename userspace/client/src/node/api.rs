@@ -1,38 +1,38 @@
 //! The Engine API of another node, proxied through the managers.
 //!
-//! The node may be compromised, so no response leaves this file unread, but a command's streams
-//! and those of flows and volumes, which are read message by message.
+//! The node may be compromised, so each response has a size limit and a deadline. The exceptions
+//! are a command's streams, and gRPC calls, which `runtime` limits.
 
-use std::future::{pending, ready};
+use std::future::ready;
 use std::io;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _};
-use http_body_util::combinators::BoxBody;
+use futures::{Stream, TryStreamExt as _};
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::header::{CONTENT_TYPE, HOST, HeaderValue};
+use hyper::client::conn::http2;
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderMap, HeaderValue, UPGRADE};
 use hyper::upgrade::Upgraded;
 use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
-use prost::Message;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::Value;
-use shoal_api::{FlowsRequest, FlowsResponse, escape};
+use shoal_api::escape;
+use shoal_proxy::frames;
+use shoal_proxy::grpc::{self, Streaming};
 use shoal_proxy::response::{self, ResponseError, deadline};
-use shoal_proxy::{Connection, frames};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tonic::Status;
+use tonic::body::Body;
 
 use crate::client::Client;
 
-const TIMEOUT: Duration = if cfg!(test) { Duration::from_secs(2) } else { response::TIMEOUT };
+pub(super) const TIMEOUT: Duration =
+    if cfg!(test) { Duration::from_secs(2) } else { response::TIMEOUT };
 
-/// What goes to it.
-pub type Body = BoxBody<Bytes, io::Error>;
-
-/// A connection to it, for one request after the other.
+/// A connection to a node, for one request after the other.
 pub struct NodeApi(SendRequest<Body>);
 
 impl NodeApi {
@@ -41,7 +41,7 @@ impl NodeApi {
     /// # Errors
     /// This node is no manager, or the other one does not listen.
     pub async fn connect(client: &Client, node_id: &str) -> Result<Self> {
-        Self::over(Connection::open(client.channel().await?.clone(), node_id).await?).await
+        Self::over(client.tunnel(node_id).await?).await
     }
 
     async fn over(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Result<Self> {
@@ -54,106 +54,72 @@ impl NodeApi {
     ///
     /// # Errors
     /// Why it was refused, in the node's words, or the response is late or too large.
-    pub async fn call(
+    pub(super) async fn call(
         &mut self,
         request: Request<Body>,
         deadline: impl Future<Output = ResponseError>,
     ) -> Result<Bytes> {
         let response = response::read(self.send(request), deadline).await?;
-        ensure!(response.status().is_success(), refusal(&response));
+        ensure!(response.status().is_success(), error_of(&response));
         Ok(response.into_body())
     }
 
     /// Sends an object and reads that of the response.
-    ///
-    /// # Errors
-    /// As [`call`](Self::call).
     pub async fn post(&mut self, path: &str, object: &Value) -> Result<Value> {
         let request = Request::post(path).header(CONTENT_TYPE, "application/json");
         parse(&self.call(request.body(body(object.to_string()))?, deadline(TIMEOUT)).await?)
     }
 
-    /// Calls a method of the node's gRPC service `Runtime`.
-    ///
-    /// # Errors
-    /// As [`call`](Self::call).
-    pub async fn runtime<R: Message + Default>(
-        &mut self,
-        method: &str,
-        message: &impl Message,
-    ) -> Result<R> {
-        let request = Request::post(format!("/shoal.v1.Runtime/{method}"));
-        let request = request.body(body(message.encode_to_vec()))?;
-        let response = response::read(self.send(request), deadline(TIMEOUT)).await?;
-        ensure!(response.status().is_success(), unserved(&response));
-        R::decode(response.into_body()).context("the node's response cannot be read")
-    }
-
-    /// Calls the node's `Local.Flows`. The caller limits how long each response may take.
-    ///
-    /// # Errors
-    /// As [`call`](Self::call).
-    pub async fn flows(
-        self,
-        request: &FlowsRequest,
-    ) -> Result<impl Stream<Item = Result<FlowsResponse>> + use<>> {
-        self.download("/shoal.v1.Local/Flows", request.encode_to_vec()).await
-    }
-
-    /// Calls a method that responds with a stream. The caller limits how long that may take.
-    ///
-    /// # Errors
-    /// As [`call`](Self::call).
-    pub async fn download<R: Message + Default>(
-        mut self,
-        path: &str,
-        request: Vec<u8>,
-    ) -> Result<impl Stream<Item = Result<R>> + use<R>> {
-        let response = self.send(Request::post(path).body(body(request))?).await?;
-        if !response.status().is_success() {
-            return Err(unserved(&response::read(ready(Ok(response)), deadline(TIMEOUT)).await?));
+    /// Makes one gRPC call. The caller limits its duration and the size of its messages.
+    pub(super) async fn grpc(mut self, mut request: Request<Body>) -> Result<Response<Body>> {
+        let upgrade = Request::post(grpc::UPGRADE_PATH).header(CONNECTION, "Upgrade");
+        let response =
+            self.send(upgrade.header(UPGRADE, grpc::PROTOCOL).body(Body::empty())?).await?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response::read(ready(Ok(response)), deadline(TIMEOUT)).await?;
+            return self.grpc_of_0_3(request).await;
         }
-        Ok(frames::decode(response.into_body()).map(move |message| {
-            let _connection = &self;
-            Ok(message?)
-        }))
+        let mut http2 = http2::Builder::new(TokioExecutor::new());
+        http2.max_frame_size(grpc::MESSAGE_BYTES_MAX);
+        let (mut sender, connection) = http2.handshake(hyper::upgrade::on(response).await?).await?;
+        tokio::spawn(connection);
+        *request.uri_mut() = format!("http://node{}", request.uri().path()).parse()?;
+        Ok(sender.send_request(request).await.map_err(ResponseError::broken)?.map(Body::new))
     }
 
-    /// Calls a method that takes a stream. The caller limits how long that may take.
-    ///
-    /// # Errors
-    /// As [`call`](Self::call).
-    pub async fn upload(
-        mut self,
-        path: &str,
-        messages: impl Stream<Item: Message> + Send + Sync + 'static,
-    ) -> Result<()> {
-        let frames = messages.map(|message| Ok(Frame::data(frames::encode(&message))));
-        let request = Request::post(path).body(Body::new(StreamBody::new(frames)))?;
-        let response = response::read(self.send(request), pending()).await?;
-        ensure!(response.status().is_success(), unserved(&response));
-        Ok(())
+    /// Makes the call in the form that a node of release 0.3.0 serves.
+    async fn grpc_of_0_3(mut self, request: Request<Body>) -> Result<Response<Body>> {
+        let method = request.uri().path();
+        let streaming = grpc::allowed(method).context("other nodes do not serve this method")?;
+        let request = Request::post(frames::path(method, streaming)).body(match streaming {
+            Streaming::Requests => stream_body(frames::stream_from_grpc(request.into_body())),
+            _ => body(frames::message_from_grpc(request.into_body()).await?),
+        })?;
+        let response = self.send(request).await?;
+        let messages = if streaming == Streaming::Responses && response.status().is_success() {
+            stream_body(frames::stream_to_grpc(Body::new(response.into_body())))
+        } else {
+            let response = response::read(ready(Ok(response)), deadline(TIMEOUT)).await?;
+            ensure!(response.status().is_success(), error_of(&response));
+            body(frames::message_to_grpc(response.body()))
+        };
+        let ok = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from(0))]);
+        Ok(Response::new(Body::new(messages.with_trailers(ready(Some(Ok(ok)))))))
     }
 
     /// Reads an object.
-    ///
-    /// # Errors
-    /// As [`call`](Self::call).
     pub async fn get(&mut self, path: &str) -> Result<Value> {
         parse(&self.call(Request::get(path).body(body(String::new()))?, deadline(TIMEOUT)).await?)
     }
 
     /// Turns the connection into a command's streams, which last as long as the command.
-    ///
-    /// # Errors
-    /// As [`call`](Self::call).
     pub async fn upgrade(&mut self, request: Request<Body>) -> Result<Upgraded> {
         let upgrading = async {
             let response = self.send(request).await?;
             if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 return Ok(hyper::upgrade::on(response).await?);
             }
-            Err(refusal(&response::read(ready(Ok(response)), deadline(TIMEOUT)).await?))
+            Err(error_of(&response::read(ready(Ok(response)), deadline(TIMEOUT)).await?))
         };
         tokio::select! {
             upgraded = upgrading => upgraded,
@@ -171,9 +137,13 @@ impl NodeApi {
     }
 }
 
-/// A text or message to send.
+/// Makes the body of a request.
 pub fn body(bytes: impl Into<Bytes>) -> Body {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed()
+    Body::new(Full::new(bytes.into()))
+}
+
+pub(super) fn stream_body(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body {
+    Body::new(StreamBody::new(chunks.map_ok(Frame::data)))
 }
 
 /// The object of a body; null for an empty one.
@@ -184,16 +154,8 @@ fn parse(body: &[u8]) -> Result<Value> {
     }
 }
 
-/// Why the node did not serve a gRPC method.
-fn unserved(response: &Response<Bytes>) -> anyhow::Error {
-    match response.status() == StatusCode::NOT_FOUND && response.body().is_empty() {
-        true => anyhow!("its daemon is too old for this: upgrade it"),
-        false => refusal(response),
-    }
-}
-
-/// Why the node refused, in its words.
-fn refusal(response: &Response<Bytes>) -> anyhow::Error {
+/// The node's error message, escaped for a terminal.
+fn error_of(response: &Response<Bytes>) -> anyhow::Error {
     match parse(response.body()).unwrap_or_default()["message"].as_str() {
         Some(message) => anyhow!("{}", escape::terminal(message)),
         None => anyhow!("unexpected status {}: check the node's daemon", response.status()),
@@ -201,7 +163,9 @@ fn refusal(response: &Response<Bytes>) -> anyhow::Error {
 }
 
 #[cfg(test)]
-pub mod tests {
+pub(super) mod tests {
+    use std::future::pending;
+
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;

@@ -7,7 +7,7 @@ use shoal_api::constraint::{abridged, matching, unmet};
 use shoal_api::{Node, NodeAvailability, NodeState, Obstacle, Service};
 
 /// Why no node gets a task of a global service, if none does.
-pub(super) fn nowhere(service: &Service, nodes: &[Node]) -> Option<String> {
+pub fn no_suitable_node(service: &Service, nodes: &[Node]) -> Option<String> {
     if !service.mode().is_global() {
         return None;
     }
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_global_service_without_a_node_is_told_why() {
         let mut nodes = [node(1, "hdd"), node(2, "hdd"), node(3, "nvme")];
-        let why = |constraint, nodes: &[Node]| nowhere(&service(constraint), nodes);
+        let why = |constraint, nodes: &[Node]| no_suitable_node(&service(constraint), nodes);
         let named = "no node meets node.labels.disk==ssd: available values are hdd, nvme";
         assert_eq!(why("node.labels.disk==ssd", &nodes).as_deref(), Some(named));
         nodes[0].spec.as_mut().unwrap().set_availability(NodeAvailability::Drain);

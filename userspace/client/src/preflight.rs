@@ -6,25 +6,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
+use futures::FutureExt as _;
 use shoal_api::api_access::ApiAccess;
 use shoal_api::constraint::{abridged, matching};
 use shoal_api::{
-    ContainerSpec, Finding, InfoRequest, Mount, MountType, Node, NodeAvailability, NodeState,
-    Predefined, ServiceSpec, Subject, TaskSpec, Volume, escape,
+    ContainerSpec, Finding, Mount, MountType, NodeAvailability, NodeState, Predefined, ServiceSpec,
+    Subject, TaskSpec, Volume, escape,
 };
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::Client;
-use crate::node_runtime::{NodeRuntime, for_each};
-use crate::sentence;
+use crate::error::describe;
+use crate::node::{NodeRuntime, concurrently};
 
-/// For all nodes together. A deployment must not wait long for advice.
+/// The time limit for all nodes together: a deployment must not wait long for advice.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Prefixes of the log options whose values a node checks. Others may be tokens.
 const CHECKED_LOG_OPTIONS: [&str; 8] =
     ["cache-", "compress", "env", "labels", "max-", "mode", "syslog-", "tag"];
 
-/// What the nodes have said.
+/// The findings of all nodes.
 #[derive(Debug, Default)]
 pub struct Report {
     /// The nodes that have each finding, by service and finding.
@@ -34,6 +35,22 @@ pub struct Report {
     /// Nodes that did not respond, each with the cause.
     pub unchecked: Vec<(String, String)>,
 }
+
+/// One finding, with all nodes that have it.
+#[derive(Debug)]
+pub struct Warning<'a> {
+    /// The service's name.
+    pub service: &'a str,
+    /// The path of the offending key in a Compose file, below the service.
+    pub path: Vec<&'a str>,
+    /// The message, escaped for a terminal.
+    pub text: String,
+}
+
+/// A write would give a task that may only read the Engine API full access to it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct ApiBypass(String);
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Problem {
@@ -48,54 +65,58 @@ struct Problem {
 /// # Errors
 /// The cluster's nodes cannot be listed.
 pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report> {
-    let asked = services.iter().filter_map(|spec| Some((*spec, node_dependent(spec)?)));
-    let asked: Vec<_> = asked.collect();
+    let visible =
+        Vec::from_iter(services.iter().filter_map(|spec| Some((*spec, node_dependent(spec)?))));
     let mut report = Report::default();
-    if asked.is_empty() {
+    if visible.is_empty() {
         return Ok(report);
     }
-    let own_id = client.local().await?.info(InfoRequest {}).await?.into_inner().node_id;
-    let mut nodes = client.nodes().await?;
-    nodes.retain(|it| {
-        it.state() == NodeState::Ready && it.availability() == NodeAvailability::Active
-    });
+    let own_id = client.info().await?.node_id;
+    let nodes = client.nodes().await?;
     let deadline = Instant::now() + TIMEOUT;
-    let ask = async |node: &Node| {
+    let mut calls = Vec::new();
+    for node in &nodes {
+        if node.state() != NodeState::Ready || node.availability() != NodeAvailability::Active {
+            continue;
+        }
         let fits = |spec: &ServiceSpec| spec.placement().is_none_or(|it| matching(it)(node));
-        let own = asked.iter().filter(|(spec, _)| fits(spec));
-        let (services, specs): (Vec<_>, Vec<_>) = own.cloned().unzip();
-        let names: Vec<_> = services.iter().map(|service| service.name.clone()).collect();
+        let (services, specs): (Vec<_>, Vec<_>) =
+            visible.iter().filter(|(spec, _)| fits(spec)).cloned().unzip();
+        let names = Vec::from_iter(services.iter().map(|service| service.name.clone()));
         let runtime = NodeRuntime::of(client, node, &own_id);
-        let findings = timeout_at(deadline, findings_of(&runtime, &services, specs)).await;
-        let late = |_| Err(anyhow!("it did not respond within {} s", TIMEOUT.as_secs()));
-        (runtime.name, names, findings.unwrap_or_else(late))
-    };
-    for (node, services, findings) in for_each(&nodes, ask).await {
+        calls.push(
+            async move {
+                let findings = timeout_at(deadline, findings_of(&runtime, &services, specs)).await;
+                let late = |_| Err(anyhow!("it did not respond within {} s", TIMEOUT.as_secs()));
+                (runtime.name, names, findings.unwrap_or_else(late))
+            }
+            .boxed(),
+        );
+    }
+    for (node, services, findings) in concurrently(calls).await {
         match findings {
             Ok(findings) => report.add(&node, &services, findings),
-            Err(error) => report.unchecked.push((node, sentence(&error))),
+            Err(error) => report.unchecked.push((node, describe(&error))),
         }
     }
     Ok(report)
 }
 
-/// Prints the warnings about a new service, or about an update that changes what the nodes run.
+/// Returns the warnings about a new service, or about an update that changes what the nodes run.
 ///
 /// # Errors
-/// As [`check`] and [`Report::refuse_api_bypass`].
+/// The write is an [`ApiBypass`].
 pub async fn check_write(
     client: &Client,
     old: Option<&ServiceSpec>,
     new: &ServiceSpec,
-) -> Result<()> {
-    if old.is_none_or(|old| old.task != new.task || node_dependent(old) != node_dependent(new)) {
-        let report = check(client, &[new]).await?;
-        report.refuse_api_bypass(old, new)?;
-        for warning in report.warnings(|_, _| None) {
-            eprintln!("{warning}");
-        }
+) -> Result<Vec<String>> {
+    if old.is_some_and(|old| old.task == new.task && node_dependent(old) == node_dependent(new)) {
+        return Ok(Vec::new());
     }
-    Ok(())
+    let report = check(client, &[new]).await?;
+    report.refuse_api_bypass(old, new)?;
+    Ok(report.warnings().into_iter().map(|warning| warning.text).collect())
 }
 
 /// * `specs` - what the node may see of each service.
@@ -116,7 +137,7 @@ async fn findings_of(
     Ok(findings)
 }
 
-/// Each with the index of its service.
+/// Lists the volume mounts with driver options, each with the index of its service.
 fn volumes_with_options<'a>(
     services: &'a [&'a ServiceSpec],
 ) -> impl Iterator<Item = (u32, &'a Mount)> {
@@ -206,6 +227,11 @@ fn redact_mount(mount: &mut Mount) {
     }
 }
 
+/// Docker's clients may leave the choice of a name to the managers.
+fn display_name(service: &str) -> &str {
+    if service.is_empty() { "the service" } else { service }
+}
+
 impl Report {
     /// * `services` - those that the node was asked about, in that order.
     fn add(&mut self, node: &str, services: &[String], findings: Vec<Finding>) {
@@ -224,11 +250,9 @@ impl Report {
         }
     }
 
-    /// A warning for each finding.
-    ///
-    /// * `position` - `FILE:LINE` of a service's key, by its path in a Compose file.
-    pub fn warnings(&self, position: impl Fn(&str, &[&str]) -> Option<String>) -> Vec<String> {
-        let warning = |((service, problem), nodes): (&(String, Problem), &BTreeSet<String>)| {
+    /// Returns a warning for each finding.
+    pub fn warnings<'a>(&'a self) -> Vec<Warning<'a>> {
+        let warning = |((service, problem), nodes): (&'a (String, Problem), &BTreeSet<String>)| {
             let path: &[&str] = match problem.subject {
                 Subject::Container => &[&problem.key],
                 Subject::Mount | Subject::ApiAccess => &["volumes", &problem.key],
@@ -236,7 +260,6 @@ impl Report {
                 Subject::Logging => &["logging"],
                 Subject::Privileges => &["security_opt"],
             };
-            let place = position(service, path).unwrap_or_else(|| "WARNING".to_owned());
             let nodes = abridged(nodes.iter().cloned());
             let effect = match (problem.rejects, problem.subject) {
                 (true, _) => format!("would be rejected on {nodes}"),
@@ -244,7 +267,12 @@ impl Report {
                 (false, Subject::ApiAccess) => format!("would have full API access on {nodes}"),
                 (false, _) => format!("would run without a device on {nodes}"),
             };
-            format!("{place}: tasks of {service} {effect}: {}", escape::terminal(&problem.message))
+            let text = format!(
+                "tasks of {} {effect}: {}",
+                display_name(service),
+                escape::terminal(&problem.message)
+            );
+            Warning { service, path: path.to_vec(), text }
         };
         self.findings.iter().map(warning).collect()
     }
@@ -263,7 +291,10 @@ impl Report {
             let is_new = || stored.and_then(|it| source_at(it, key)) != source_at(new, key);
             if *service == new.name && *subject == Subject::ApiAccess && is_new() {
                 let (nodes, message) = (abridged(nodes.iter().cloned()), escape::terminal(message));
-                bail!("tasks of {service} would have full API access on {nodes}: {message}");
+                let service = display_name(service);
+                bail!(ApiBypass(format!(
+                    "tasks of {service} would have full API access on {nodes}: {message}"
+                )));
             }
         }
         Ok(())
@@ -343,14 +374,11 @@ mod tests {
             (finding(0, Subject::Mount, true), finding(1, Subject::Device, false));
         report.add("n1", &services, vec![mount.clone(), device, finding(9, Subject::Mount, true)]);
         report.add("n2", &services, vec![mount]);
-        let position = |_: &str, path: &[&str]| (path == ["volumes", "/x"]).then(|| "a:7".into());
-        let [db, web] = &report.warnings(position)[..] else { panic!("{report:?}") };
-        assert!(db.starts_with("a:7: tasks of db would be rejected on n1, n2: missing"), "{db}");
-        assert!(
-            web.starts_with("WARNING: tasks of web would run without a device on n1:"),
-            "{web}"
-        );
-        assert!(!db.contains('\u{1b}'));
+        let [db, web] = &report.warnings()[..] else { panic!("{report:?}") };
+        assert_eq!((db.service, &db.path[..]), ("db", &["volumes", "/x"][..]));
+        assert!(db.text.starts_with("tasks of db would be rejected on n1, n2: missing"), "{db:?}");
+        assert!(web.text.starts_with("tasks of web would run without a device on n1:"), "{web:?}");
+        assert!(!db.text.contains('\u{1b}'));
         assert_eq!(report.hopeless(), ["db"]);
         report.unchecked.push(("n3".into(), "late".into()));
         assert!(report.hopeless().is_empty());

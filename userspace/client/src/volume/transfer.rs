@@ -1,14 +1,12 @@
-//! A volume's archive on its way from a node or to one, with progress on stderr.
+//! A volume's archive on its way from a node or to one.
 //!
 //! Dropping any of these futures cancels the transfer. The target then has what it had before or,
 //! if it was already renaming the copy, the whole copy.
 
-use std::io::{self, IsTerminal as _};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use shoal_api::{
     ExportVolumeRequest, ImportVolumeRequest, Service, VolumePiece, VolumeRef, escape,
 };
@@ -17,14 +15,10 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
-use crate::human::size;
-use crate::node_runtime::NodeRuntime;
+use crate::node::NodeRuntime;
 
 /// For the target to sync the copy and to delete the files that it replaces.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Between two lines of progress where stderr is no terminal.
-const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-
 /// An archive. It ends with its last piece or with an error.
 pub type Pieces = BoxStream<'static, Result<VolumePiece>>;
 
@@ -32,18 +26,17 @@ pub type Pieces = BoxStream<'static, Result<VolumePiece>>;
 ///
 /// # Errors
 /// The source is mounted or changed during the copy, the target refuses, or a node fails.
-pub async fn copy(
+pub(super) async fn copy(
     client: &Client,
     name: &str,
     from: &NodeRuntime<'_>,
     to: &NodeRuntime<'_>,
-    quiet: bool,
+    meter: fn(Pieces) -> Pieces,
 ) -> Result<u64> {
     let volume = reference(name, &client.services().await?);
     let request = ExportVolumeRequest { volume: Some(volume.clone()), ..<_>::default() };
     let pieces = download(from, request).await?;
-    let pieces = if quiet { pieces } else { with_progress(pieces) };
-    let bytes = upload(to, volume, true, pieces).await?;
+    let bytes = upload(to, volume, true, meter(pieces)).await?;
     // The source's own check has ended before the target's sync.
     let listed = from.volumes(false).await.map_err(|error| on_node(&from.name, error))?;
     let is_mounted = listed.iter().any(|it| it.name == name && it.is_mounted());
@@ -100,28 +93,6 @@ pub async fn upload(
         failed = feed => failed,
     }?;
     Ok(bytes)
-}
-
-/// Shows how much of an archive has passed.
-pub fn with_progress(pieces: Pieces) -> Pieces {
-    let style = ProgressStyle::with_template("{msg}, {decimal_bytes_per_sec}");
-    let bar = ProgressBar::no_length().with_style(style.expect("the template is well formed"));
-    let bar = bar.with_finish(ProgressFinish::AndClear);
-    let (mut total, mut reported, is_terminal) = (0, Instant::now(), io::stderr().is_terminal());
-    let show = move |piece: &VolumePiece| {
-        bar.inc(piece.data.len() as u64);
-        total = piece.total_bytes.max(total);
-        let text = match bar.position() {
-            done if done < total => format!("Copied {} of {}", size(done), size(total)),
-            done => format!("Copied {}", size(done)),
-        };
-        if !is_terminal && reported.elapsed() >= REPORT_INTERVAL {
-            eprintln!("{text}");
-            reported = Instant::now();
-        }
-        bar.set_message(text);
-    };
-    pieces.inspect_ok(show).boxed()
 }
 
 async fn in_time<T>(step: impl Future<Output = T>) -> Result<T> {

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use shoal_api::{LogOptions, LogSelector, Service, SubscribeLogsRequest, Task, escape};
+use shoal_api::{LogOptions, LogSelector, Service, Task, escape};
 use tokio::time::timeout;
 
 use crate::client::Client;
+use crate::logs::Logs;
 
 const LOG_LINES: usize = 10;
 const LINE_LENGTH_MAX: usize = 300;
@@ -13,7 +14,7 @@ const LINE_LENGTH_MAX: usize = 300;
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The lines that follow the error. What cannot be read is left out.
-pub(super) async fn explain(client: &Client, written: &Service) -> String {
+pub async fn explain_failure(client: &Client, written: &Service) -> String {
     let (name, mut lines) = (written.name(), Vec::new());
     let tasks = client.tasks_of(&[&written.id], &[]).await.unwrap_or_default();
     let own =
@@ -39,14 +40,12 @@ pub(super) async fn explain(client: &Client, written: &Service) -> String {
 }
 
 async fn log_of(client: &Client, task: &Task) -> anyhow::Result<String> {
-    let request = SubscribeLogsRequest {
-        selector: Some(LogSelector { task_ids: vec![task.id.clone()], ..<_>::default() }),
-        options: Some(LogOptions { tail: Some(LOG_LINES as u64), ..<_>::default() }),
-    };
-    let mut stream = client.logs().await?.subscribe(request).await?.into_inner();
+    let selector = LogSelector { task_ids: vec![task.id.clone()], ..<_>::default() };
+    let options = LogOptions { tail: Some(LOG_LINES as u64), ..<_>::default() };
+    let mut logs = Logs::subscribe(client, selector, options).await?;
     let mut messages = Vec::new();
-    while let Some(piece) = stream.message().await?.filter(|_| messages.len() < LOG_LINES) {
-        messages.extend(piece.messages);
+    while let Some(batch) = logs.next().await?.filter(|_| messages.len() < LOG_LINES) {
+        messages.extend(batch.messages);
     }
     Ok(messages.iter().map(|it| String::from_utf8_lossy(&it.data)).collect())
 }

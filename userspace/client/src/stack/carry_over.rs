@@ -90,7 +90,3 @@ fn container(old: &ContainerSpec, new: &mut ContainerSpec) {
         }
     }
 }
-
-#[cfg(test)]
-#[path = "carry_over_tests.rs"]
-mod tests;

@@ -6,17 +6,22 @@ use anyhow::ensure;
 use shoal_api::{Node, NodeState, Service, ServiceSpec, Task, TaskState, constraint};
 use tokio::time::Instant;
 
+use super::monitor::{NO_NODE_TIMEOUT, STUCK_TIMEOUT};
 use super::poll_interval::PollInterval;
-use super::{NO_NODE_TIMEOUT, STUCK_TIMEOUT, passes};
 use crate::client::Client;
+use crate::error::is_transient;
 use crate::propagation::unconfirmed;
-use crate::warn;
 
-/// Warns of each backend that some node finds not ready.
+/// Waits for the checks, and passes a warning to `warn` for each backend that is not ready on some
+/// node.
 ///
 /// # Errors
 /// The write has changed the backends, and none is ready.
-pub(super) async fn wait(client: &Client, service: &Service) -> anyhow::Result<()> {
+pub async fn wait_for_backends(
+    client: &Client,
+    service: &Service,
+    warn: fn(Vec<String>),
+) -> anyhow::Result<()> {
     let Some(spec) = service.spec.as_ref().filter(|it| !it.backends().is_empty()) else {
         return Ok(());
     };
@@ -26,7 +31,7 @@ pub(super) async fn wait(client: &Client, service: &Service) -> anyhow::Result<(
     let (tasks, nodes) = loop {
         interval.tick().await;
         let (mut tasks, nodes) = match forwarders(client, service).await {
-            Err(error) if passes(&error) && began.elapsed() < STUCK_TIMEOUT => continue,
+            Err(error) if is_transient(&error) && began.elapsed() < STUCK_TIMEOUT => continue,
             result => result?,
         };
         tasks.retain(|task| task.spec.as_deref().is_some_and(|it| wanted.contains(it)));
@@ -38,10 +43,10 @@ pub(super) async fn wait(client: &Client, service: &Service) -> anyhow::Result<(
             break (tasks, nodes);
         }
     };
-    warn::print(spec.backends().iter().filter_map(|it| trouble(&it.address, &tasks, &nodes)));
+    warn(spec.backends().iter().filter_map(|it| problem(&it.address, &tasks, &nodes)).collect());
     let name = service.name();
     if service.previous_spec.is_none() && wanted.iter().any(|it| it.readiness.is_none()) {
-        warn::print([format!(
+        warn(vec![format!(
             "service {name} publishes no TCP port, so its backends are not checked: \
                  add --ready tcp:PORT"
         )]);
@@ -76,7 +81,7 @@ fn is_ready(forwarder: &Task) -> bool {
     forwarder.state() == TaskState::Running && !forwarder.is_not_ready()
 }
 
-fn trouble(address: &str, tasks: &[Task], nodes: &[Node]) -> Option<String> {
+fn problem(address: &str, tasks: &[Task], nodes: &[Node]) -> Option<String> {
     let own = Vec::from_iter(tasks.iter().filter(|it| it.external_backend() == Some(address)));
     if own.is_empty() {
         return Some(format!("backend {address}: no active node meets the service's constraints"));

@@ -14,7 +14,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The nodes whose kernel lacks what the managers have stored until now.
-pub(crate) async fn unconfirmed<'n>(client: &Client, nodes: &'n [Node]) -> Result<Vec<&'n Node>> {
+pub async fn unconfirmed<'n>(client: &Client, nodes: &'n [Node]) -> Result<Vec<&'n Node>> {
     let (mut control, deadline) = (client.control().await?, Instant::now() + CONFIRM_TIMEOUT);
     // Later writes must not raise the index that a node has to reach.
     let mut behind: BTreeMap<&str, (&Node, u64)> =

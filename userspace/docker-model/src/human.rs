@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+pub use crate::time::now as now_ns;
 pub use shoal_api::rfc3339::format as rfc3339;
 pub use shoal_api::size::format as bytes;
 pub use shoal_api::text::natural;
-pub use shoal_docker_model::time::now as now_ns;
 
 /// `Less than a second`, `5 seconds`, `About an hour`, `3 weeks`.
 pub fn duration(duration: Duration) -> String {
@@ -55,7 +55,7 @@ pub fn go_time(rfc3339: &str) -> String {
 /// # Errors
 /// A text that is not a sum of numbers with units.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    shoal_stack::units::nanos(text).map(Duration::from_nanos)
+    shoal_api::duration::nanos(text).map(Duration::from_nanos)
 }
 
 /// `1m30s`, `500ms`, `0s`: as Go writes durations.

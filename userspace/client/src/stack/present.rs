@@ -15,8 +15,11 @@ use crate::client::Client;
 /// A secret or a config, without its data.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
+    /// The object's ID.
     pub id: String,
+    /// The version that an update must name.
     pub version: u64,
+    /// The spec, without its data.
     pub spec: FileSpec,
     /// It is a version of one in the stack's files, with the same data: see [`Present::compare`].
     pub has_same_data: bool,
@@ -25,9 +28,13 @@ pub struct Stored {
 /// All services, networks, secrets and configs.
 #[derive(Clone, Debug, Default)]
 pub struct Present {
+    /// The services.
     pub services: Vec<Service>,
+    /// The networks.
     pub networks: Vec<Network>,
+    /// The secrets.
     pub secrets: Vec<Stored>,
+    /// The configs.
     pub configs: Vec<Stored>,
     /// A node whose release knows neither devices nor security options.
     pub old_node: Option<String>,

@@ -15,7 +15,6 @@ use shoal_api::{
 };
 
 use super::unschedulable;
-use crate::task::runs;
 
 /// What a task and its replacement have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -150,6 +149,11 @@ impl Convergence {
     }
 }
 
+/// Whether the task counts as one of the replicas that run.
+pub fn runs(task: &Task) -> bool {
+    task.state() == TaskState::Running && task.desired_state() <= TaskState::Running
+}
+
 /// So many tasks that end alike tell that the next one will, too.
 const ALIKE: usize = 3;
 
@@ -201,7 +205,11 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
         refusing: places.values().find_map(|tasks| alike(service, tasks, true)),
         stuck: stuck.map(|task| err(task).to_owned()),
         unschedulable: stuck.and_then(Task::unschedulable).cloned(),
-        nowhere: counted.wanted.is_none().then(|| unschedulable::nowhere(service, nodes)).flatten(),
+        nowhere: counted
+            .wanted
+            .is_none()
+            .then(|| unschedulable::no_suitable_node(service, nodes))
+            .flatten(),
         wrong_port: places.values().find_map(|tasks| {
             let status = tasks[0].status.as_ref().filter(|_| runs(tasks[0]))?;
             (status.reason() == shoal_api::ErrorReason::WrongTargetPort).then(|| status.err.clone())

@@ -11,13 +11,12 @@ use shoal_api::{
     BRIDGE, FileKind, FileSpec, NetworkSpec, PortConfig, Service, ServiceSpec, access, escape,
     labels, validate,
 };
+use shoal_docker_model::human::natural;
 use shoal_stack::{DATA_LABEL, FILE_LABEL, File, Origin, Stack};
 
 use super::carry_over::{carry_over, keep_addresses};
+use super::differences::differences;
 use super::present::{Present, Stored, is_of};
-use crate::human::natural;
-use crate::listing::table;
-use crate::service::differences;
 
 /// What must be done, in this order.
 #[derive(Debug, Default)]
@@ -41,7 +40,9 @@ pub struct Plan {
 /// A secret or a config to write.
 #[derive(Debug)]
 pub struct FileStep {
+    /// Whether it is a secret or a config.
     pub kind: FileKind,
+    /// The spec to write.
     pub spec: FileSpec,
     /// Where only its labels change.
     pub stored: Option<Stored>,
@@ -50,6 +51,7 @@ pub struct FileStep {
 /// A service to create, to update or to leave alone.
 #[derive(Debug)]
 pub struct ServiceStep {
+    /// The spec that the files describe.
     pub spec: ServiceSpec,
     /// The ports that the files explicitly publish on all addresses.
     pub on_all_addresses: HashSet<PortConfig>,
@@ -305,9 +307,9 @@ impl Plan {
         }
     }
 
-    /// A table of what is done, and how many services stay as they are.
-    pub fn show(&self) -> String {
-        let mut rows = vec![["KIND", "NAME", "CHANGE"].map(str::to_owned).to_vec()];
+    /// Lists the changes, each as the object's kind, its name, and what happens to it.
+    pub fn changes(&self) -> Vec<Vec<String>> {
+        let mut rows = Vec::new();
         let mut row = |kind: &str, name: &str, change: String| {
             rows.push(vec![kind.to_owned(), name.to_owned(), change]);
         };
@@ -333,12 +335,12 @@ impl Plan {
         for service in &self.gone {
             row("service", service.name(), "remove".to_owned());
         }
-        let mut text = if rows.len() > 1 { table(&rows) } else { String::new() };
-        match self.services.iter().filter(|step| !step.is_due()).count() {
-            0 => {}
-            count => text += &format!("unchanged services: {count}\n"),
-        }
-        text
+        rows
+    }
+
+    /// Counts the services that stay as they are.
+    pub fn unchanged(&self) -> usize {
+        self.services.iter().filter(|step| !step.is_due()).count()
     }
 }
 

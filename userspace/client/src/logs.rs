@@ -1,0 +1,107 @@
+//! Reads the output of tasks, and resumes a followed stream after a change of leader.
+//!
+//! The time of each task's newest line is remembered, and the new stream continues after it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use shoal_api::{
+    LogOptions, LogSelector, ReadOwnLogsRequest, SubscribeLogsRequest, SubscribeLogsResponse,
+};
+use tokio::time::{Instant, sleep};
+use tonic::Streaming;
+
+use crate::client::Client;
+use crate::error::is_interruption;
+
+/// How long a cluster may be without a leader while its logs are followed.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// An open stream of log lines.
+pub struct Logs {
+    client: Client,
+    /// `None` if the stream is not resumed.
+    resume: Option<(LogSelector, LogOptions)>,
+    stream: Streaming<SubscribeLogsResponse>,
+    /// The time of each task's newest line.
+    newest: BTreeMap<String, u64>,
+    /// `newest` at the last resumption. Lines up to these times are duplicates.
+    delivered: BTreeMap<String, u64>,
+}
+
+impl Logs {
+    /// Reads the selected tasks' output through the managers.
+    pub async fn subscribe(
+        client: &Client,
+        selector: LogSelector,
+        options: LogOptions,
+    ) -> Result<Self> {
+        let stream = open(client, &selector, &options).await?;
+        Ok(Self {
+            resume: options.follow.then_some((selector, options)),
+            ..Self::new(client, stream)
+        })
+    }
+
+    /// Reads the output of a task on the daemon's own node, which needs no manager.
+    pub async fn local(client: &Client, task_id: String, options: LogOptions) -> Result<Self> {
+        let request = ReadOwnLogsRequest { task_id, options: Some(options) };
+        Ok(Self::new(client, client.local().await?.read_own_logs(request).await?.into_inner()))
+    }
+
+    fn new(client: &Client, stream: Streaming<SubscribeLogsResponse>) -> Self {
+        let (newest, delivered) = <_>::default();
+        Self { client: client.clone(), resume: None, stream, newest, delivered }
+    }
+
+    /// Returns the next lines, or `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<SubscribeLogsResponse>> {
+        let mut batch = loop {
+            match self.stream.message().await {
+                Ok(Some(batch)) => break batch,
+                Ok(None) => return Ok(None),
+                Err(status) => self.reopen(status.into()).await?,
+            }
+        };
+        batch.messages.retain(|line| {
+            let task_id = line.context.as_ref().map_or("", |context| &context.task_id);
+            let newest = self.newest.entry(task_id.to_owned()).or_default();
+            *newest = line.timestamp_ns.max(*newest);
+            self.delivered.get(task_id).is_none_or(|time| line.timestamp_ns > *time)
+        });
+        Ok(Some(batch))
+    }
+
+    /// Subscribes again, from the oldest line that may be missing.
+    async fn reopen(&mut self, mut error: anyhow::Error) -> Result<()> {
+        let Some((selector, options)) = &mut self.resume else { return Err(error) };
+        if let Some(oldest) = self.newest.values().min() {
+            (options.since_ns, options.tail) = (options.since_ns.max(*oldest), None);
+        }
+        self.delivered.clone_from(&self.newest);
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        while is_interruption(&error) && Instant::now() < deadline {
+            sleep(RETRY_INTERVAL).await;
+            match open(&self.client, selector, options).await {
+                Ok(stream) => {
+                    self.stream = stream;
+                    return Ok(());
+                }
+                Err(again) => error = again,
+            }
+        }
+        Err(error)
+    }
+}
+
+async fn open(
+    client: &Client,
+    selector: &LogSelector,
+    options: &LogOptions,
+) -> Result<Streaming<SubscribeLogsResponse>> {
+    let request =
+        SubscribeLogsRequest { selector: Some(selector.clone()), options: Some(options.clone()) };
+    Ok(client.logs().await?.subscribe(request).await?.into_inner())
+}

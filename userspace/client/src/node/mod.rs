@@ -1,0 +1,8 @@
+//! Calls to single nodes. Other nodes are reached through the managers, and are not trusted.
+
+mod api;
+pub mod images;
+mod runtime;
+
+pub use api::{NodeApi, body};
+pub use runtime::{NodeRuntime, concurrently};

@@ -1,0 +1,5 @@
+//! Finds, copies and moves the data of volumes.
+
+pub mod locations;
+pub mod moving;
+pub mod transfer;
