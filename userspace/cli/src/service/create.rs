@@ -81,7 +81,6 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     validate::service_spec(&labelled)?;
     validate::service_restrictions(None, &labelled)?;
     warnings::warn(None, &spec);
-    super::feature_gate::check(client, &spec, None).await?;
     prepare::check_addresses(client, labelled.ports()).await;
     let networks = task(&mut spec).networks.iter_mut();
     resolve_networks(client, networks.map(|network| &mut network.target).collect()).await?;

@@ -4,7 +4,6 @@
 mod change;
 pub mod create;
 mod envfile;
-pub mod feature_gate;
 mod files;
 mod flags;
 pub mod help;
