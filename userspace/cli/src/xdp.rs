@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use anyhow::ensure;
 use serde_json::{Value, json};
 use shoal_api::escape::terminal;
-use shoal_api::xdp::Forwarded;
 use shoal_api::{InfoRequest, InfoResponse, NicHook, NicReport, StartXdpRequest};
 use shoal_client::{Client, needs_upgrade};
+use shoal_doctor::local::{xdp_percent, xdp_share};
 
 use crate::say;
 
@@ -54,14 +54,9 @@ pub async fn tell_of_next_boot(client: &Client) {
     }
 }
 
-/// XDP's share of the packets that this node has forwarded.
-pub fn percent(info: &InfoResponse) -> Option<u32> {
-    Forwarded::of(info.counters.iter().map(|it| (it.name.as_str(), it.packets))).xdp_percent()
-}
-
 /// The [`document`] of this node.
 pub fn of_info(info: &InfoResponse) -> Value {
-    document(&info.nics, percent(info))
+    document(&info.nics, xdp_percent(info))
 }
 
 /// The field `XDP` of `info` and of `node inspect`.
@@ -96,19 +91,9 @@ pub fn write(out: &mut String, document: &Value) -> std::fmt::Result {
         writeln!(out, " {nic}")?;
     }
     match document["ForwardedPercent"].as_u64() {
-        Some(percent) => writeln!(out, " {}", share(percent)),
+        Some(percent) => writeln!(out, " {}", xdp_share(percent)),
         None => Ok(()),
     }
-}
-
-/// All of it in one line; `None` without NICs.
-pub fn summary(nics: &[NicReport], percent: Option<u32>) -> Option<String> {
-    let parts = nics.iter().map(NicReport::to_string).chain(percent.map(|it| share(it.into())));
-    (!nics.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
-}
-
-fn share(percent: u64) -> String {
-    format!("XDP has handled {percent}% of the forwarded packets")
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 32] = [
+const TABLE: [(&str, &[&str]); 33] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -44,11 +44,13 @@ const TABLE: [(&str, &[&str]); 32] = [
     ("shoal-docker-model", &["shoal-api"]),
     ("shoal-config", &["shoal-api"]),
     ("shoal-client", &["shoal-api", "shoal-docker-model", "shoal-proxy", "shoal-stack"]),
+    ("shoal-doctor", &["shoal-api", "shoal-client", "shoal-datapath", "shoal-docker-model"]),
     // It asks daemons and holds nothing of theirs. The shim runs commands in tasks; of the datapath
     // it has the names of what is counted.
     (
         "shoal-cli",
         &[
+            "shoal-doctor",
             "shoal-client",
             "shoal-config",
             "shoal-stack",

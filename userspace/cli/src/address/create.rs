@@ -9,9 +9,9 @@ use shoal_api::{
     validate,
 };
 use shoal_client::{Client, needs_upgrade};
+use shoal_doctor::floating::Reports;
 use tokio::time::{Instant, sleep};
 
-use super::standing::Reports;
 use crate::{parse, say};
 
 /// Nodes probe for two seconds, and report every two.
@@ -79,11 +79,12 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let deadline = Instant::now() + TIMEOUT + TIMEOUT_PER_IP * u32::try_from(args.ips.len())?;
     loop {
         let reports = Reports::fetch(client).await?;
-        let troubles = reports.troubles(&address).join("\n");
-        if troubles.is_empty() {
+        let problems = reports.problems(&address).join("\n");
+        if problems.is_empty() {
             return Ok(());
         }
-        let is_taken = address.ips().any(|ip| reports.standing(ip, args.announce).is_conflict());
+        let is_taken =
+            address.ips().any(|ip| reports.announcement(ip, args.announce).is_conflict());
         let is_certain = is_taken && address.ips().all(|ip| reports.is_settled(ip, args.announce));
         if !is_certain && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
@@ -94,10 +95,10 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
             let request = RemoveAddressRequest { address_id: address.id };
             client.control().await?.remove_address(request).await?;
             bail!(
-                "{troubles}\nThe address was rolled back. Use --detach to keep it until its \
+                "{problems}\nThe address was rolled back. Use --detach to keep it until its \
                  IPs can be announced."
             );
         }
-        bail!(troubles);
+        bail!(problems);
     }
 }

@@ -2,15 +2,14 @@
 
 mod create;
 mod routing_daemon;
-mod standing;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use shoal_api::{Address, RemoveAddressRequest, Task};
+use shoal_api::{Address, RemoveAddressRequest};
 use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
+use shoal_doctor::floating::Reports;
 
-use self::standing::Reports;
 use crate::each::each;
 use crate::inspect::formatted;
 use crate::listing::{Format, Listing, Output, short};
@@ -81,14 +80,14 @@ async fn ls(client: &Client, output: &Output) -> anyhow::Result<()> {
         let announce = address.spec.clone().unwrap_or_default().announce();
         // `--quiet` names each address once.
         for ip in address.ips().take(if output.quiet { 1 } else { usize::MAX }) {
-            let standing = reports.standing(ip, announce);
+            let announcement = reports.announcement(ip, announce);
             let cells = [
                 short(&address.id),
                 address.name().to_owned(),
                 ip.to_string(),
                 announce.word().to_owned(),
-                standing.nodes().join(","),
-                standing.to_string(),
+                announcement.nodes().join(","),
+                announcement.to_string(),
             ];
             listing.push(&short(&address.id), cells.into(), Vec::new());
         }
@@ -108,8 +107,8 @@ async fn inspect(client: &Client, words: &[String], format: Option<&Format>) -> 
 fn document(address: &Address, reports: &Reports) -> Value {
     let spec = address.spec.clone().unwrap_or_default();
     let status = |ip| {
-        let standing = reports.standing(ip, spec.announce());
-        json!({ "IP": ip, "Status": standing.to_string(), "Announcing": standing.nodes(), "Nodes": reports.documents(ip) })
+        let announcement = reports.announcement(ip, spec.announce());
+        json!({ "IP": ip, "Status": announcement.to_string(), "Announcing": announcement.nodes(), "Nodes": reports.documents(ip) })
     };
     let rest = json!({
         "Spec": {
@@ -133,30 +132,4 @@ async fn rm(client: &Client, words: &[String]) -> anyhow::Result<()> {
         Ok(())
     })
     .await
-}
-
-/// Floating IPs that nobody announces, one sentence each.
-///
-/// # Errors
-/// What the daemon answered.
-pub async fn troubles(client: &Client) -> anyhow::Result<Vec<String>> {
-    // An older daemon has none.
-    let addresses = client.addresses().await.unwrap_or_default();
-    if addresses.is_empty() {
-        return Ok(Vec::new());
-    }
-    let reports = Reports::fetch(client).await?;
-    Ok(addresses.iter().flat_map(|address| reports.troubles(address)).collect())
-}
-
-/// What may be wrong with announced IPs, by node ID.
-///
-/// # Errors
-/// What the daemon answered.
-pub async fn warnings(client: &Client, tasks: &[Task]) -> anyhow::Result<Vec<(String, String)>> {
-    let addresses = client.addresses().await.unwrap_or_default();
-    if addresses.is_empty() {
-        return Ok(Vec::new());
-    }
-    Ok(Reports::fetch(client).await?.warnings(&addresses, tasks))
 }

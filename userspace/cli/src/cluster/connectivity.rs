@@ -11,9 +11,8 @@ use shoal_api::{
     InfoRequest, InfoResponse, PeerState, Way, WayState, WireguardInfo, WireguardPeer,
 };
 use shoal_client::Client;
+use shoal_doctor::{firewall, tunnel};
 use tokio::time::{Instant, sleep};
-
-use crate::{firewall, tunnel_test};
 
 /// How long the others may take to answer. Where all is well they do within milliseconds; one whose
 /// daemon restarts takes seconds.
@@ -36,7 +35,7 @@ pub async fn check(client: &Client) {
     for warning in warning(&info.ways).into_iter().chain(nat_advice(&info.addr, &info.ways)) {
         eprintln!("{warning}");
     }
-    for failure in tunnel_test::failures(client, |_| true).await {
+    for failure in tunnel::failures(client, None).await {
         eprintln!("Warning: {failure}.");
     }
     if let Some(warning) = info.wireguard.as_ref().and_then(wireguard_warning) {

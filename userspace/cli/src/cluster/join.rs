@@ -2,10 +2,11 @@
 
 use shoal_api::{ErrorReason, JoinClusterRequest, NodeAvailability, NodeRole};
 use shoal_client::Client;
+use shoal_doctor::firewall;
 
 use super::waiting::with_progress;
 use super::{Availability, addrs, connectivity};
-use crate::{Usage, firewall, say};
+use crate::{Usage, say};
 
 /// Flags and arguments of `shoal join`.
 #[derive(clap::Args)]

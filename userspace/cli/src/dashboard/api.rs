@@ -11,11 +11,11 @@ use shoal_api::{
 use shoal_client::Client;
 use shoal_client::logs::Logs;
 use shoal_docker_model::human::rfc3339;
+use shoal_doctor::{Finding, examine, settled};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::events::{self, Events};
-use crate::network::doctor;
 use crate::overview;
 
 /// Rows of one list, tasks of one node, and points of a row's history.
@@ -87,7 +87,8 @@ impl Api {
         if let Some((_, findings)) = kept.as_ref().filter(|(at, _)| at.elapsed() < FINDINGS_FOR) {
             return Ok(findings.clone());
         }
-        let mut findings = doctor::documents(&self.client).await?;
+        let findings = examine(&settled(&self.client).await?);
+        let mut findings = Vec::from_iter(findings.iter().filter_map(Finding::node_document));
         findings.sort_by_cached_key(|it| (it["State"] == "ok", it["Node"].to_string()));
         let all = findings.len();
         findings.truncate(ROWS_MAX as usize);

@@ -6,8 +6,7 @@ use serde_json::{Value, json};
 use shoal_api::bypass::Received;
 use shoal_api::escape::terminal;
 use shoal_api::{BypassInfo, BypassPeer, BypassState, InfoResponse};
-
-use crate::firewall::bypass_advice;
+use shoal_doctor::firewall::bypass_advice;
 
 pub(super) fn write(out: &mut String, info: &InfoResponse) -> std::fmt::Result {
     let Some(bypass) = &info.bypass else { return Ok(()) };

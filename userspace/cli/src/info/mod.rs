@@ -125,12 +125,6 @@ pub async fn run(client: &Client, args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How to give a node the runtime that it does not have.
-pub(crate) fn change_runtime(runtime: &str) -> String {
-    let other = if runtime.starts_with("docker") { "native" } else { "docker" };
-    format!("To change it, set runtime = \"{other}\" in shoal.toml, and restart the daemon.")
-}
-
 #[cfg(test)]
 mod tests {
     use shoal_api::{CaSpec, ClusterSpec, Counter, ExternalCa, ManagerStatus, Meta, RaftSpec};

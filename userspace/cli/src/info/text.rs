@@ -29,7 +29,7 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
             out,
             " Reason: {}. {}",
             info.runtime_reason,
-            super::change_runtime(&info.runtime)
+            shoal_doctor::local::change_runtime(&info.runtime)
         )?;
     }
     writeln!(out, "Swarm: {}", view.state())?;

@@ -10,7 +10,7 @@ use crate::listing::{Listing, Output, short};
 use crate::say;
 
 mod create;
-pub mod doctor;
+mod doctor;
 mod inspect;
 pub(crate) mod rm;
 mod stats;

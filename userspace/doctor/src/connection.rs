@@ -6,29 +6,28 @@ use std::time::Duration;
 
 use shoal_api::{ListSocketsRequest, Node, Predefined, Protocol, Service, Task, address};
 use shoal_client::Client;
+use shoal_client::error::describe;
 use shoal_client::node::{NodeRuntime, concurrently};
 use shoal_docker_model::resolve::resolve;
 use tokio::time::timeout;
 
-use super::finding::{Area, Finding};
-use super::route::{self, Route, Source, Target};
-use super::services;
-use super::snapshot::{Snapshot, if_supported, is_called};
-use crate::{network, sentence};
+use crate::finding::{Area, Finding, Severity};
+use crate::network;
+use crate::route::{self, Route, Source, Target};
+use crate::services;
+use crate::snapshot::{Snapshot, is_called};
 
 /// Tasks whose sockets are read.
 const SAMPLE_SIZE: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// * `own_id` - of this node.
-pub(super) async fn examine(
+pub(crate) async fn examine(
     client: &Client,
     state: &Snapshot,
-    own_id: &str,
     (from, to): (&str, &Target),
 ) -> anyhow::Result<Vec<Finding>> {
     let of_task = state.services.iter().find(|it| state.tasks(it).any(|it| is_called(it, from)));
-    let is_floating = is_floating_ip(client, &to.host).await?;
+    let is_floating = is_floating_ip(state, &to.host);
     let to_node = node_at(state, &to.host);
     let (source, route) = if let (Ok(ip), None) = (address::parse(from), of_task) {
         let source = match to_node.filter(|it| it.is_at(ip) && !is_floating) {
@@ -59,7 +58,7 @@ pub(super) async fn examine(
                 }
                 route::filtered(&sources, to, &state.services, &client.denied().await?)
             }
-            None => route::internal(source, to, state, &client.networks().await?),
+            None => route::internal(source, to, state, &state.networks),
         };
         (Some(source), route)
     };
@@ -81,7 +80,7 @@ pub(super) async fn examine(
     // A client outside may use any node.
     let is_involved =
         |node: &Node| source.is_none_or(|it| hosts(state, node, it) || hosts(state, node, service));
-    steps.extend(network_faults(client, is_involved).await?);
+    steps.extend(network_faults(state, is_involved));
     if let Some(source) = source.filter(|it| !state.tasks(it).any(|it| state.runs(it))) {
         steps.push(Area::Tasks.warning(source.name(), "the client has no running task"));
     }
@@ -109,11 +108,11 @@ pub(super) async fn examine(
     let listeners = sample.take(SAMPLE_SIZE).map(|(task, node, pid)| async move {
         let request = ListSocketsRequest { pid, protocol: to.protocol.into() };
         let sockets =
-            timeout(TIMEOUT, NodeRuntime::of(client, node, own_id).sockets(request)).await;
+            timeout(TIMEOUT, NodeRuntime::of(client, node, &state.own_id).sockets(request)).await;
         match sockets.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(sockets) => listener(&state.name(task), &sockets, (port, to.protocol)),
             Err(error) => Area::Listener
-                .warning(&state.name(task), format!("not checked: {}", sentence(&error))),
+                .warning(&state.name(task), format!("not checked: {}", describe(&error))),
         }
     });
     steps.extend(concurrently(listeners.collect()).await);
@@ -133,17 +132,21 @@ fn server_of_host(node: &Node, to: &Target) -> Finding {
     ))
 }
 
-pub(super) fn hosts(state: &Snapshot, node: &Node, service: &Service) -> bool {
+pub(crate) fn hosts(state: &Snapshot, node: &Node, service: &Service) -> bool {
     state.tasks(service).any(|it| it.node_id == node.id && shoal_client::runs(it))
 }
 
-pub(super) async fn network_faults(
-    client: &Client,
+/// The faults in the networks of the nodes that a service or connection depends on.
+pub(crate) fn network_faults(
+    state: &Snapshot,
     is_involved: impl Fn(&Node) -> bool,
-) -> anyhow::Result<Vec<Finding>> {
-    let all = network::doctor::problems(client).await?.into_iter();
-    let faults = all.filter(|(node, is_fault, _)| *is_fault && is_involved(node));
-    Ok(faults.map(|(node, _, message)| Area::Network.error(node.hostname(), message)).collect())
+) -> Vec<Finding> {
+    let mut faults = network::findings(state);
+    faults.retain(|it| {
+        let node = it.node.as_deref().and_then(|(id, _)| state.node(id));
+        it.severity == Severity::Error && it.is_problem() && node.is_some_and(&is_involved)
+    });
+    faults
 }
 
 fn node_at<'s>(state: &'s Snapshot, host: &str) -> Option<&'s Node> {
@@ -151,10 +154,9 @@ fn node_at<'s>(state: &'s Snapshot, host: &str) -> Option<&'s Node> {
     state.listed.nodes.iter().find(|it| it.hostname() == host || ip.is_some_and(|ip| it.is_at(ip)))
 }
 
-async fn is_floating_ip(client: &Client, host: &str) -> anyhow::Result<bool> {
-    let Ok(ip) = address::parse(host) else { return Ok(false) };
-    let addresses = if_supported(client.addresses().await)?;
-    Ok(addresses.iter().flat_map(shoal_api::Address::ips).any(|it| it == ip))
+fn is_floating_ip(state: &Snapshot, host: &str) -> bool {
+    let mut ips = state.addresses.iter().flat_map(shoal_api::Address::ips);
+    address::parse(host).is_ok_and(|ip| ips.any(|it| it == ip))
 }
 
 /// How a task on a node appears to the filters at the address `to`.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use shoal_api::{BypassGroup, BypassReport, BypassState, Node, NodeProgress, NodeState};
 
-use super::{Finding, State};
+use super::check::Check;
+use crate::finding::State;
 use crate::firewall::bypass_advice;
 
 /// Peers that a note names for one state.
@@ -20,7 +21,7 @@ type Peers<'a> = BTreeMap<u32, (&'a Node, Option<&'static str>)>;
 pub(super) fn annotate(
     nodes: &[Node],
     progress: &[NodeProgress],
-    findings: &mut [Vec<Finding>],
+    findings: &mut [Vec<Check>],
 ) -> Option<String> {
     let reports: BTreeMap<&String, &BypassReport> = progress
         .iter()

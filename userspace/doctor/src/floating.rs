@@ -5,16 +5,19 @@ use std::fmt;
 use std::net::IpAddr;
 
 use serde_json::{Value, json};
-use shoal_api::{Address, Announce, FloatingReport, FloatingState, Node, NodeState, Task};
+use shoal_api::text::natural;
+use shoal_api::{
+    Address, Announce, FloatingReport, FloatingState, Node, NodeProgress, NodeState, Task,
+};
 use shoal_client::Client;
 
 /// Each node's reports.
 pub struct Reports(Vec<(Node, Vec<FloatingReport>)>);
 
-/// How one IP stands.
+/// The status of one floating IP.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// By these nodes, while so many others are ready to take over.
+pub enum Announcement {
+    /// These nodes announce it, and this many others are ready to take over.
     Announced(Vec<String>, usize),
     /// Something else sends its packets to the nodes. A MAC address outside the cluster may answer
     /// for it: that is a conflict on a LAN, but normal in a cloud.
@@ -32,22 +35,24 @@ pub enum Standing {
 }
 
 impl Reports {
-    /// # Errors
-    /// What the daemon answered.
+    /// Reads the reports from the leader.
     pub async fn fetch(client: &Client) -> anyhow::Result<Self> {
-        let (mut nodes, mut kernels) = (client.nodes().await?, client.kernels().await?);
-        nodes.sort_by(|one, other| {
-            shoal_docker_model::human::natural(one.hostname(), other.hostname())
-        });
-        kernels.retain(|it| it.kernel.as_ref().is_some_and(|kernel| !kernel.floating.is_empty()));
-        let with_reports = |node: Node| {
-            let own = kernels.iter_mut().find(|it| it.node_id == node.id);
-            (node, own.and_then(|it| it.kernel.take()).unwrap_or_default().floating)
-        };
-        Ok(Self(nodes.into_iter().map(with_reports).collect()))
+        Ok(Self::new(&client.nodes().await?, &client.kernels().await?))
     }
 
-    /// Without the last words of nodes that are down.
+    pub(crate) fn new(nodes: &[Node], progress: &[NodeProgress]) -> Self {
+        let kernels = progress.iter().filter_map(|it| Some((&it.node_id, it.kernel.as_ref()?)));
+        let kernels = Vec::from_iter(kernels.filter(|(_, kernel)| !kernel.floating.is_empty()));
+        let with_reports = |node: &Node| {
+            let own = kernels.iter().find(|(id, _)| **id == node.id);
+            (node.clone(), own.map(|(_, kernel)| kernel.floating.clone()).unwrap_or_default())
+        };
+        let mut all = Vec::from_iter(nodes.iter().map(with_reports));
+        all.sort_by(|one, other| natural(one.0.hostname(), other.0.hostname()));
+        Self(all)
+    }
+
+    /// The reports about an IP, except those of nodes that are down.
     fn of(&self, ip: IpAddr) -> impl Iterator<Item = (&Node, &FloatingReport)> {
         let nodes = self.0.iter().filter(|(node, _)| node.state() != NodeState::Down);
         nodes.filter_map(move |(node, all)| {
@@ -68,7 +73,7 @@ impl Reports {
 
     /// Warnings by node ID: of IPs with several holders, and of services on the host network whose
     /// nodes announce no IP.
-    pub fn warnings(&self, addresses: &[Address], tasks: &[Task]) -> Vec<(String, String)> {
+    pub(crate) fn warnings(&self, addresses: &[Address], tasks: &[Task]) -> Vec<(String, String)> {
         let (mut warnings, mut announcers) = (Vec::new(), BTreeSet::new());
         for address in addresses {
             let announce = address.spec.clone().unwrap_or_default().announce();
@@ -99,38 +104,39 @@ impl Reports {
         warnings
     }
 
-    pub fn standing(&self, ip: IpAddr, announce: Announce) -> Standing {
+    /// Works out who announces an IP, or why nobody does.
+    pub fn announcement(&self, ip: IpAddr, announce: Announce) -> Announcement {
         let all = |state| self.of(ip).filter(move |(_, report)| report.state() == state);
         let first = |state| all(state).next();
         let names = self.announcers(ip, announce).into_iter().map(|it| it.hostname().to_owned());
         let names: Vec<_> = names.collect();
         if announce == Announce::None {
-            Standing::External(first(FloatingState::Standby).map(|(_, it)| it.mac.clone()))
+            Announcement::External(first(FloatingState::Standby).map(|(_, it)| it.mac.clone()))
         } else if announce == Announce::Route
             && let Some((_, report)) = first(FloatingState::Standby)
         {
             // Nodes that are not on the IP's link announce it all the same.
-            Standing::Conflict(report.mac.clone())
+            Announcement::Conflict(report.mac.clone())
         } else if !names.is_empty() {
-            Standing::Announced(names, all(FloatingState::Standby).count())
+            Announcement::Announced(names, all(FloatingState::Standby).count())
         } else if let Some((node, _)) = first(FloatingState::HostAddress) {
-            Standing::HostAddress(node.hostname().to_owned())
+            Announcement::HostAddress(node.hostname().to_owned())
         } else if let Some((_, report)) = first(FloatingState::Standby) {
-            Standing::Conflict(report.mac.clone())
+            Announcement::Conflict(report.mac.clone())
         } else if first(FloatingState::Probing).is_some() {
-            Standing::Probing
+            Announcement::Probing
         } else if first(FloatingState::NoLink).is_some() {
-            Standing::NoLink
+            Announcement::NoLink
         } else {
-            Standing::NoNode
+            Announcement::NoNode
         }
     }
 
     /// Whether more reports would change nothing. In an election, a standby may report before the
     /// holder does, which looks like a conflict unless all nodes name the same host.
     pub fn is_settled(&self, ip: IpAddr, announce: Announce) -> bool {
-        match self.standing(ip, announce) {
-            Standing::Conflict(mac) if announce == Announce::Arp => {
+        match self.announcement(ip, announce) {
+            Announcement::Conflict(mac) if announce == Announce::Arp => {
                 self.of(ip).filter(|(_, report)| report.mac == mac).count() == self.0.len()
             }
             other => other.is_conflict() || other.remedy().is_none(),
@@ -152,21 +158,21 @@ impl Reports {
     }
 
     /// The IPs of an address that nobody announces, each with the cause and the remedy.
-    pub fn troubles(&self, address: &Address) -> Vec<String> {
+    pub fn problems(&self, address: &Address) -> Vec<String> {
         let announce = address.spec.clone().unwrap_or_default().announce();
-        let trouble = |ip| {
-            let standing = self.standing(ip, announce);
-            let remedy = standing.remedy()?;
+        let problem = |ip| {
+            let announcement = self.announcement(ip, announce);
+            let remedy = announcement.remedy()?;
             Some(format!(
-                "{ip} of address {} is not announced: {standing}; {remedy}",
+                "{ip} of address {} is not announced: {announcement}; {remedy}",
                 address.name()
             ))
         };
-        address.ips().filter_map(trouble).collect()
+        address.ips().filter_map(problem).collect()
     }
 }
 
-impl Standing {
+impl Announcement {
     /// The nodes that announce the IP.
     pub fn nodes(&self) -> &[String] {
         match self {
@@ -193,7 +199,7 @@ impl Standing {
     }
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for Announcement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Announced(_, 0) => write!(f, "announced"),

@@ -5,16 +5,15 @@ use shoal_api::constraint::abridged;
 use shoal_api::escape::terminal;
 use shoal_client::Client;
 
-/// The failures between this node and the others, each with its remedy. A daemon of an older
-/// release has no such test.
+/// The failures between this node and the others, each with its remedy.
 ///
-/// * `counts` - whether the node of this host name is expected to respond.
-pub async fn failures(client: &Client, counts: impl Fn(&str) -> bool) -> Vec<String> {
+/// * `expected` - the host names of the nodes that should respond; `None` means all.
+pub async fn failures(client: &Client, expected: Option<&[&str]>) -> Vec<String> {
     let Ok(mut local) = client.local().await else { return Vec::new() };
     let Ok(tested) = local.check_tunnel(CheckTunnelRequest {}).await else { return Vec::new() };
     let tested = tested.into_inner();
     let names = |mut names: Vec<String>| {
-        names.retain(|name| counts(name));
+        names.retain(|name| expected.is_none_or(|it| it.contains(&name.as_str())));
         (!names.is_empty()).then(|| abridged(names.iter().map(|it| terminal(it).into_owned())))
     };
     let unconnected = names(tested.unconnected).map(|names| {

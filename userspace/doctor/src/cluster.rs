@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use shoal_api::{Cluster, DropSample, Node, NodeState, Obstacle, VolumeLocation};
-use shoal_client::Client;
-use shoal_client::volume::locations;
 use shoal_datapath::Reason;
 use shoal_docker_model::document::{Managers, Reachability, Roots};
 use shoal_docker_model::human::{ago, ahead};
 
-use super::finding::{Area, Finding, Severity};
-use super::snapshot::{Snapshot, if_supported};
-use crate::info::change_runtime;
-use crate::{address, network};
+use crate::finding::{Area, Finding};
+use crate::local::change_runtime;
+use crate::snapshot::Snapshot;
+use crate::{network, services};
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 /// Drops that cost clients their connections, and that no filter has asked for.
@@ -30,19 +28,16 @@ const HARMFUL_DROPS: [Reason; 11] = [
     Reason::IpsecCleartext,
 ];
 
-pub(super) async fn examine(client: &Client, state: &Snapshot) -> anyhow::Result<Vec<Finding>> {
+/// Returns all findings about the cluster, its nodes and its services.
+pub fn examine(state: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::from_iter(quorum(state));
-    let cluster = client.cluster().await?;
-    findings
-        .extend(state.listed.nodes.iter().filter_map(|it| certificate(&cluster, it, state.now_ns)));
-    findings
-        .extend(network::doctor::problems(client).await?.into_iter().map(|it| of_node(state, it)));
-    findings
-        .extend(address::troubles(client).await?.into_iter().map(|it| Area::Address.error("", it)));
-    let copies = if_supported(locations::list(client, &[]).await)?;
-    findings.extend(copies.iter().filter_map(|it| volume(state, it, &copies)));
+    let nodes = state.listed.nodes.iter();
+    findings.extend(nodes.filter_map(|it| certificate(&state.cluster, it, state.now_ns)));
+    findings.extend(network::findings(state).into_iter().map(|it| classify(state, it)));
+    findings.extend(state.copies.iter().filter_map(|it| volume(state, it, &state.copies)));
     findings.extend(state.overview.drops.iter().filter_map(drops));
-    Ok(findings)
+    findings.extend(state.services.iter().flat_map(|it| services::examine(state, it)));
+    findings
 }
 
 fn quorum(state: &Snapshot) -> Option<Finding> {
@@ -77,23 +72,31 @@ fn certificate(cluster: &Cluster, node: &Node, now_ns: u64) -> Option<Finding> {
     Some(finding.fix("Check that the node's daemon runs and reaches the managers, and its clock."))
 }
 
-fn of_node(state: &Snapshot, (node, is_fault, message): (Node, bool, String)) -> Finding {
-    let (name, severity) =
-        (node.hostname(), if is_fault { Severity::Error } else { Severity::Warning });
-    match node.state() {
-        NodeState::Ready if node.obstacle() == Obstacle::None => {
-            Area::Network.finding(severity, name, message)
+/// Attributes a network finding to the node itself if that is down or unschedulable.
+fn classify(state: &Snapshot, finding: Finding) -> Finding {
+    let Some(node) = finding.node.as_deref().and_then(|(id, _)| state.node(id)) else {
+        return finding;
+    };
+    let id = &node.id;
+    let remedy = match (node.state(), node.obstacle()) {
+        (NodeState::Ready, Obstacle::None) => return finding,
+        (NodeState::Ready, Obstacle::NoRuntime) => {
+            format!(
+                "Start its Docker Engine: a node keeps its runtime. {}",
+                change_runtime("docker")
+            )
         }
-        NodeState::Ready if node.obstacle() == Obstacle::NoRuntime => Area::Node
-            .finding(severity, name, message)
-            .fix(format!("Start its Docker Engine: a node keeps its runtime. {}", change_runtime("docker"))),
-        NodeState::Ready => Area::Node.finding(severity, name, message),
-        _ if has_rejoined(&state.listed.nodes, &node) => Area::Node.finding(severity, name, message).fix(format!("The host has joined again. Move this entry's volumes first, then run `shoal node rm {}`.", node.id)),
-        _ => Area::Node.finding(severity, name, message).fix(format!(
-            "Check the host and `systemctl status shoal` there. If it is gone: `shoal node rm {}`.",
-            node.id
-        )),
-    }
+        (NodeState::Ready, _) => String::new(),
+        _ if has_rejoined(&state.listed.nodes, node) => format!(
+            "The host has joined again. Move this entry's volumes first, then run `shoal node rm \
+             {id}`."
+        ),
+        _ => format!(
+            "Check the host and `systemctl status shoal` there. If it is gone: `shoal node rm \
+             {id}`."
+        ),
+    };
+    Finding { area: Area::Node, remedy, ..finding }
 }
 
 fn volume(state: &Snapshot, copy: &VolumeLocation, all: &[VolumeLocation]) -> Option<Finding> {

@@ -1,15 +1,14 @@
-//! What this node can tell without a leader.
+//! Findings that this node can make without a leader, and their texts that `shoal info` shares.
 
-use shoal_api::{InfoResponse, LocalState, ProbeManagersRequest};
+use shoal_api::xdp::Forwarded;
+use shoal_api::{InfoResponse, LocalState, NicReport, ProbeManagersRequest};
 use shoal_client::Client;
 use shoal_docker_model::human::{ago, now_ns};
 
-use super::finding::{Area, Finding};
-use crate::info::change_runtime;
-use crate::xdp;
+use crate::finding::{Area, Finding};
 
 /// Why this node is not an active member.
-pub(super) fn membership(info: &InfoResponse) -> Option<Finding> {
+pub(crate) fn membership(info: &InfoResponse) -> Option<Finding> {
     let error = |message: &str| Area::Daemon.error(&info.name, message);
     match info.state() {
         LocalState::Active => None,
@@ -24,7 +23,7 @@ pub(super) fn membership(info: &InfoResponse) -> Option<Finding> {
 }
 
 /// * `failure` - why this manager cannot read the cluster's state.
-pub(super) async fn view(
+pub(crate) async fn view(
     client: &Client,
     info: &InfoResponse,
     failure: Option<String>,
@@ -52,20 +51,20 @@ pub(super) async fn view(
 }
 
 /// Which runtime this node has, and why.
-pub(super) fn runtime(info: &InfoResponse) -> Option<Finding> {
+pub(crate) fn runtime(info: &InfoResponse) -> Option<Finding> {
     let message = format!("its runtime is {}: {}", info.runtime, info.runtime_reason);
     (!info.runtime_reason.is_empty())
         .then(|| Area::Runtime.ok(&info.name, message).fix(change_runtime(&info.runtime)))
 }
 
 /// The hook of each of this node's NICs, and why it has that one.
-pub(super) fn hooks(info: &InfoResponse) -> Option<Finding> {
-    let message = xdp::summary(&info.nics, xdp::percent(info))?;
+pub(crate) fn hooks(info: &InfoResponse) -> Option<Finding> {
+    let message = xdp_summary(&info.nics, xdp_percent(info))?;
     Some(Area::Network.ok(&info.name, message))
 }
 
 /// Why this node fails the checks of external load balancers.
-pub(super) fn health(info: &InfoResponse) -> Option<Finding> {
+pub(crate) fn health(info: &InfoResponse) -> Option<Finding> {
     let message = format!("it fails health checks: {}", info.unhealthy);
     (!info.unhealthy.is_empty()).then(|| Area::Node.warning(&info.name, message))
 }
@@ -90,4 +89,26 @@ async fn quorum(client: &Client, managers: &[String], problem: &str) -> Finding 
             "Start or unlock them. If most are permanently lost, run `shoal init \
              --force-new-cluster` on a manager.",
         )
+}
+
+/// How to give a node the runtime that it does not have.
+pub fn change_runtime(runtime: &str) -> String {
+    let other = if runtime.starts_with("docker") { "native" } else { "docker" };
+    format!("To change it, set runtime = \"{other}\" in shoal.toml, and restart the daemon.")
+}
+
+/// XDP's share of the packets that this node has forwarded.
+pub fn xdp_percent(info: &InfoResponse) -> Option<u32> {
+    Forwarded::of(info.counters.iter().map(|it| (it.name.as_str(), it.packets))).xdp_percent()
+}
+
+/// The hooks of a node's NICs in one line; `None` without NICs.
+pub(crate) fn xdp_summary(nics: &[NicReport], percent: Option<u32>) -> Option<String> {
+    let parts = nics.iter().map(NicReport::to_string).chain(percent.map(|it| xdp_share(it.into())));
+    (!nics.is_empty()).then(|| parts.collect::<Vec<_>>().join("; "))
+}
+
+/// Says how much of the traffic XDP has handled.
+pub fn xdp_share(percent: u64) -> String {
+    format!("XDP has handled {percent}% of the forwarded packets")
 }

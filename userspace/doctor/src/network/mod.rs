@@ -1,18 +1,16 @@
-//! `shoal network doctor`: what is wrong between the managers' word and the nodes' kernels.
+//! Findings about the differences between the managers' state and the nodes' data planes.
 //!
 //! Every agent tells the leader how its kernel is whenever that changes, and compares the kernel
 //! with its plan twice a minute. So one question to any manager tells of the whole cluster, also of
 //! nodes that cannot be asked any more.
 
 mod bypass;
+mod check;
 mod encryption;
-mod hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::bail;
-use serde_json::{Value, json};
 use shoal_api::{
     Encryption, ListNodesResponse, Network, Node, NodeProgress, NodeState, Obstacle, Task,
     TaskState,
@@ -20,145 +18,79 @@ use shoal_api::{
 use shoal_client::Client;
 use tokio::time::{Instant, sleep};
 
-use crate::listing::{Listing, Output, short};
-use crate::{firewall, say};
+use self::check::{Check, add_fault};
+use crate::finding::{Area, Finding, Severity, State};
+use crate::firewall;
+use crate::floating::Reports;
+use crate::snapshot::Snapshot;
 
 /// How long a node may take to follow a change, or to tell a new leader of itself, before that is a
 /// finding.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two questions until then.
+/// The interval between two snapshots until then.
 const PAUSE: Duration = Duration::from_millis(200);
 
-const COLUMNS: &[(&str, &str)] = &[("NODE", "Node"), ("STATE", "State"), ("FINDING", "Finding")];
-
-/// How much a finding matters, the least first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum State {
-    Ok,
-    /// It was wrong, and has been put right.
-    Mended,
-    /// It works, but slowly or at a risk.
-    Warning,
-    /// It may pass by itself within moments.
-    Late,
-    /// So may this: a port seems to be closed. With its protocol.
-    Closed(u32, &'static str),
-    /// The fault is a task's.
-    Task,
-    Wrong,
-}
-
-impl State {
-    fn word(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Mended => "mended",
-            Self::Warning => "warning",
-            Self::Late | Self::Closed(..) | Self::Task | Self::Wrong => "wrong",
-        }
-    }
-}
-
-type Finding = (State, String);
-
-/// Prints the findings, at least one for each node.
-///
-/// # Errors
-/// Something is wrong, or what the daemon answered.
-pub async fn run(client: &Client, output: &Output) -> anyhow::Result<()> {
-    let (nodes, mut findings, advice) = settled(client).await?;
-    hosts::check_tunnel(client, &nodes, &mut findings).await?;
-    let mut listing = Listing::new(COLUMNS);
-    for (node, findings) in nodes.iter().zip(&findings) {
-        for (state, finding) in findings {
-            let cells = [node.hostname(), state.word(), finding.as_str()];
-            let cells = cells.map(str::to_owned).into();
-            listing.push(&short(&node.id), cells, vec![("NodeID", node.id.clone().into())]);
-        }
-    }
-    say(&listing.render(output));
-    let states = findings.iter().flatten().map(|(state, _)| *state);
-    let closed = states.filter_map(|state| match state {
-        State::Closed(port, protocol) => Some((port, protocol)),
-        _ => None,
-    });
-    for (port, protocol) in closed.collect::<BTreeSet<_>>() {
-        eprintln!("{}", firewall::advice(port, protocol));
-    }
-    if let Some(advice) = advice {
-        eprintln!("{advice}");
-    }
-    let unannounced = crate::address::troubles(client).await?;
-    for trouble in &unannounced {
-        eprintln!("{trouble}");
-    }
-    let is_wrong = |findings: &&Vec<Finding>| findings.iter().any(|(it, _)| *it >= State::Late);
-    match findings.iter().filter(is_wrong).count() {
-        0 if unannounced.is_empty() => Ok(()),
-        0 => bail!("not all floating IPs are announced"),
-        wrong => bail!("problems found on {wrong} of {} nodes", nodes.len()),
-    }
-}
-
-/// The findings that need attention: the node, whether it is a fault, and the text.
-///
-/// # Errors
-/// The daemon's error.
-pub async fn problems(client: &Client) -> anyhow::Result<Vec<(Node, bool, String)>> {
-    let (nodes, mut findings, _) = settled(client).await?;
-    hosts::check_tunnel(client, &nodes, &mut findings).await?;
-    let all = nodes.iter().zip(findings).flat_map(|(node, findings)| {
-        let problems =
-            findings.into_iter().filter(|it| it.0 >= State::Warning && it.0 != State::Task);
-        problems.map(|(state, text)| (node.clone(), state > State::Warning, text))
-    });
-    Ok(all.collect())
-}
-
-/// The same findings as JSON, each with the fields of `--format json`.
-///
-/// # Errors
-/// What the daemon answered.
-pub async fn documents(client: &Client) -> anyhow::Result<Vec<Value>> {
-    let (nodes, findings, _) = settled(client).await?;
-    let all = nodes.iter().zip(findings).flat_map(|(node, findings)| {
-        findings.into_iter().map(|(state, finding)| {
-            json!({ "Node": node.hostname(), "NodeID": node.id, "State": state.word(), "Finding": finding })
-        })
-    });
-    Ok(all.collect())
-}
-
-/// The nodes and the findings of each, once those that may pass have had their time; and advice
-/// on the tunnel bypass.
-async fn settled(
-    client: &Client,
-) -> anyhow::Result<(Vec<Node>, Vec<Vec<Finding>>, Option<String>)> {
+/// Reads a snapshot, and reads it again while it has faults that may pass within moments.
+pub async fn settled(client: &Client) -> anyhow::Result<Snapshot> {
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let mut goals = BTreeMap::new();
     loop {
-        let listed = client.list_nodes().await?;
-        let nodes = listed.nodes.clone();
-        let mut progress = client.kernels().await?;
-        hold_to_first(&mut goals, &mut progress);
-        let now = client.cluster().await?.encryption.unwrap_or_default();
-        let mut findings = examine(&nodes, &progress, &now);
-        examine_managers(&listed, &mut findings);
-        let tasks = client.tasks().await?;
-        examine_tasks(&nodes, &tasks, &mut findings);
-        examine_subnets(&nodes, &client.networks().await?, &mut findings);
-        if !may_pass(&findings) || Instant::now() >= deadline {
-            let advice = bypass::annotate(&nodes, &progress, &mut findings);
-            hosts::add_warnings(&nodes, &progress, &mut findings);
-            for (node_id, warning) in crate::address::warnings(client, &tasks).await? {
-                if let Some(at) = nodes.iter().position(|node| node.id == node_id) {
-                    findings[at].push((State::Warning, warning));
-                }
-            }
-            return Ok((nodes, findings, advice));
+        let mut snapshot = Snapshot::read(client).await?;
+        hold_to_first(&mut goals, &mut snapshot.progress);
+        if !may_pass(&checks(&snapshot)) || Instant::now() >= deadline {
+            return Ok(snapshot);
         }
         sleep(PAUSE).await;
     }
+}
+
+/// Returns at least one finding for each node, followed by firewall rules that may help, and by the
+/// floating IPs that nobody announces.
+pub(crate) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
+    let Snapshot { listed: ListNodesResponse { nodes, .. }, progress, addresses, .. } = snapshot;
+    let mut checks = checks(snapshot);
+    let bypass_rule = bypass::annotate(nodes, progress, &mut checks);
+    let floating = Reports::new(nodes, progress);
+    let of_floating = floating.warnings(addresses, &snapshot.tasks);
+    let (mut findings, mut closed) = (Vec::new(), BTreeSet::new());
+    for (node, mut checks) in nodes.iter().zip(checks) {
+        let own =
+            progress.iter().filter(|it| it.node_id == node.id && node.state() == NodeState::Ready);
+        let of_host = own.flat_map(|it| &it.kernel).flat_map(|kernel| &kernel.warnings);
+        let of_floating = of_floating.iter().filter(|(id, _)| *id == node.id).map(|it| &it.1);
+        checks.extend(of_host.chain(of_floating).map(|text| (State::Warning, text.clone())));
+        for failure in snapshot.tunnel_failures.iter().filter(|_| node.id == snapshot.own_id) {
+            add_fault(&mut checks, failure.clone());
+        }
+        for (state, message) in checks {
+            if let State::Closed(port, protocol) = state {
+                closed.insert((port, protocol));
+            }
+            let severity = match state {
+                State::Ok | State::Mended => Severity::Ok,
+                State::Warning => Severity::Warning,
+                _ => Severity::Error,
+            };
+            let finding = Area::Network.finding(severity, node.hostname(), message);
+            findings.push(Finding { node: Some(Box::new((node.id.clone(), state))), ..finding });
+        }
+    }
+    let rules = closed.into_iter().map(|(port, protocol)| firewall::advice(port, protocol));
+    findings.extend(rules.chain(bypass_rule).map(|rule| Area::Firewall.ok("", rule)));
+    let unannounced = addresses.iter().flat_map(|address| floating.problems(address));
+    findings.extend(unannounced.map(|problem| Area::Address.error("", problem)));
+    findings
+}
+
+/// The checks of each node, in the order of the nodes.
+fn checks(snapshot: &Snapshot) -> Vec<Vec<Check>> {
+    let nodes = &snapshot.listed.nodes;
+    let encryption = snapshot.cluster.encryption.unwrap_or_default();
+    let mut checks = examine(nodes, &snapshot.progress, &encryption);
+    examine_managers(&snapshot.listed, &mut checks);
+    examine_tasks(nodes, &snapshot.tasks, &mut checks);
+    examine_subnets(nodes, &snapshot.networks, &mut checks);
+    checks
 }
 
 /// Measures each node by what it had to hold when it was first looked at: in a cluster where tasks
@@ -174,12 +106,12 @@ fn hold_to_first(goals: &mut BTreeMap<String, u64>, progress: &mut [NodeProgress
 }
 
 /// Whether waiting may make a finding go, whatever else is wrong.
-fn may_pass(findings: &[Vec<Finding>]) -> bool {
+fn may_pass(findings: &[Vec<Check>]) -> bool {
     findings.iter().flatten().any(|(state, _)| matches!(state, State::Late | State::Closed(..)))
 }
 
 /// What there is to say of each node.
-fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<Vec<Finding>> {
+fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<Vec<Check>> {
     let progress: BTreeMap<&str, &NodeProgress> =
         progress.iter().map(|it| (it.node_id.as_str(), it)).collect();
     let usual = usual_mtu(progress.values().filter_map(|it| it.kernel.as_ref()?.mtu()));
@@ -195,7 +127,7 @@ fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<V
             of("uplink").map(|names| format!("; serves on {}", names.replace(',', ", "))),
             of("not_served").map(|why| format!("; excluded interface {why}")),
             kernel
-                .and_then(|it| crate::xdp::summary(&it.nics, it.xdp_percent))
+                .and_then(|it| crate::local::xdp_summary(&it.nics, it.xdp_percent))
                 .map(|it| format!("; {it}")),
             encryption::note(node, now),
         ];
@@ -208,7 +140,7 @@ fn examine(nodes: &[Node], progress: &[NodeProgress], now: &Encryption) -> Vec<V
 /// Managers that the others do not reach: they hear nothing, and do not count for a majority.
 ///
 /// * `findings` - those of each node.
-fn examine_managers(listed: &ListNodesResponse, findings: &mut [Vec<Finding>]) {
+fn examine_managers(listed: &ListNodesResponse, findings: &mut [Vec<Check>]) {
     let is_reached = |node: &Node| {
         node.id == listed.leader_id
             || listed.reachable.contains(&node.id)
@@ -233,7 +165,7 @@ fn examine_managers(listed: &ListNodesResponse, findings: &mut [Vec<Finding>]) {
 /// What running tasks lack, such as a process that listens on a published port.
 ///
 /// * `findings` - those of each node.
-fn examine_tasks(nodes: &[Node], tasks: &[Task], findings: &mut [Vec<Finding>]) {
+fn examine_tasks(nodes: &[Node], tasks: &[Task], findings: &mut [Vec<Check>]) {
     for (node, findings) in nodes.iter().zip(findings) {
         let here = tasks.iter().filter(|task| task.node_id == node.id);
         for task in here.filter(|task| task.state() == TaskState::Running) {
@@ -250,11 +182,11 @@ fn examine_tasks(nodes: &[Node], tasks: &[Task], findings: &mut [Vec<Finding>]) 
 /// but a host may join later.
 ///
 /// * `findings` - those of each node.
-fn examine_subnets(nodes: &[Node], networks: &[Network], findings: &mut [Vec<Finding>]) {
+fn examine_subnets(nodes: &[Node], networks: &[Network], findings: &mut [Vec<Check>]) {
     for (node, findings) in nodes.iter().zip(findings) {
         for network in networks {
             for subnet in node.subnets_overlapping(network) {
-                accuse(
+                add_fault(
                     findings,
                     format!(
                         "its subnet {subnet} overlaps network {}, whose tasks cannot reach hosts \
@@ -267,12 +199,6 @@ fn examine_subnets(nodes: &[Node], networks: &[Network], findings: &mut [Vec<Fin
     }
 }
 
-/// Adds something that is wrong with a node.
-fn accuse(findings: &mut Vec<Finding>, finding: String) {
-    findings.retain(|(state, _)| *state != State::Ok);
-    findings.push((State::Wrong, finding));
-}
-
 /// Between which nodes the data path carries nothing, or short packets only: by both ends, as a
 /// firewall may close one direction, and either may be the one at fault. Nodes that were apart find
 /// each other again within moments.
@@ -281,7 +207,7 @@ fn accuse(findings: &mut Vec<Finding>, finding: String) {
 fn examine_paths(
     nodes: &[Node],
     progress: &BTreeMap<&str, &NodeProgress>,
-    findings: &mut [Vec<Finding>],
+    findings: &mut [Vec<Check>],
 ) {
     // One of an older release answers nobody, and neither does one that is down.
     let answers = |id: &String| {
@@ -320,7 +246,7 @@ fn examine_paths(
     }
 }
 
-fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: Option<u32>) -> Vec<Finding> {
+fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: Option<u32>) -> Vec<Check> {
     let state = node.state();
     if state != NodeState::Ready {
         let message = node.status.as_ref().map_or("", |status| &status.message);

@@ -11,15 +11,16 @@ use shoal_api::{
     labels, single_ports, suggest,
 };
 
-use super::finding::{Area, Finding};
-use super::snapshot::{Snapshot, is_called};
+use crate::finding::{Area, Finding};
+use crate::snapshot::{Snapshot, is_called};
 
 /// `NAME:PORT`, `IP:PORT` or `[IPv6]:PORT`, with an optional `/udp`.
 #[derive(Clone, Debug)]
-pub(super) struct Target {
-    pub(super) host: String,
-    pub(super) port: u16,
-    pub(super) protocol: Protocol,
+pub struct Target {
+    /// The name or IP address.
+    pub host: String,
+    pub(crate) port: u16,
+    pub(crate) protocol: Protocol,
 }
 
 impl FromStr for Target {
@@ -41,12 +42,12 @@ impl FromStr for Target {
 }
 
 /// Where the connection arrives.
-pub(super) struct Route<'s> {
-    pub(super) service: &'s Service,
-    pub(super) port: u32,
+pub(crate) struct Route<'s> {
+    pub(crate) service: &'s Service,
+    pub(crate) port: u32,
     /// Only the nodes of its tasks serve it.
-    pub(super) is_host_mode: bool,
-    pub(super) steps: Vec<Finding>,
+    pub(crate) is_host_mode: bool,
+    pub(crate) steps: Vec<Finding>,
 }
 
 fn attachments(service: &Service) -> impl Iterator<Item = &NetworkAttachmentConfig> {
@@ -54,7 +55,7 @@ fn attachments(service: &Service) -> impl Iterator<Item = &NetworkAttachmentConf
 }
 
 /// From a service's tasks, over an overlay network.
-pub(super) fn internal<'s>(
+pub(crate) fn internal<'s>(
     from: &Service,
     to: &Target,
     state: &'s Snapshot,
@@ -121,7 +122,7 @@ fn is_closed_at_backends(service: &Service, port: u16) -> bool {
 }
 
 /// To a published port, whoever the client is.
-pub(super) fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Route<'s>, Finding> {
+pub(crate) fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Route<'s>, Finding> {
     let (ip, shown) =
         (address::parse(&to.host).ok(), format!("{}/{}", to.port, to.protocol.word()));
     let fits = |it: &PortConfig| {
@@ -148,7 +149,7 @@ pub(super) fn published<'s>(to: &Target, services: &'s [Service]) -> Result<Rout
 
 /// A client as the filters of a published port see it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Source {
+pub(crate) enum Source {
     /// A client outside the cluster, or a node's process at another node or at a floating IP.
     Address(IpAddr),
     /// The tasks of one node, whose connections have that node's address.
@@ -162,7 +163,7 @@ pub(super) enum Source {
 /// To a published port, from each of these sources. The first that a filter drops ends the route.
 ///
 /// * `denied` - the cluster's deny list.
-pub(super) fn filtered<'s>(
+pub(crate) fn filtered<'s>(
     sources: &BTreeSet<Source>,
     to: &Target,
     services: &'s [Service],

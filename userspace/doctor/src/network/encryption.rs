@@ -6,14 +6,15 @@ use shoal_api::constraint::abridged;
 use shoal_api::encryption::is_public;
 use shoal_api::{Encryption, EncryptionPhase, Node, NodeProgress, NodeState};
 
-use super::{Finding, State};
+use super::check::Check;
+use crate::finding::State;
 
 /// * `findings` - those of each node.
 pub(super) fn examine(
     nodes: &[Node],
     progress: &BTreeMap<&str, &NodeProgress>,
     now: &Encryption,
-    findings: &mut [Vec<Finding>],
+    findings: &mut [Vec<Check>],
 ) {
     // Of one that is down or has no device, that is said.
     let peers = nodes.iter().filter(|it| it.state() == NodeState::Ready && it.wireguard.is_some());

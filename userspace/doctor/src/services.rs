@@ -6,13 +6,13 @@ use std::time::Duration;
 use shoal_api::{NodeState, Service, ServiceMode, Task, TaskState, UpdateState, failures};
 use shoal_docker_model::human::ago;
 
-use super::finding::{Area, Finding, Severity};
-use super::snapshot::Snapshot;
+use crate::finding::{Area, Finding, Severity};
+use crate::snapshot::Snapshot;
 
 /// For how long a rollback is reported.
 const RECENT: Duration = Duration::from_mins(10);
 
-pub(super) fn examine(state: &Snapshot, service: &Service) -> Vec<Finding> {
+pub(crate) fn examine(state: &Snapshot, service: &Service) -> Vec<Finding> {
     if service.pending_delete {
         return Vec::new();
     }
