@@ -4,11 +4,12 @@
 
 use serde_json::{Value, json};
 use shoal_api::{
-    DropSample, HistoryPoint, NodeOverview, OverviewResponse, Scaling, ServiceOverview,
-    TaskOverview, TaskState, Usage,
+    DropSample, HistoryPoint, NodeOverview, OverviewResponse, ServiceOverview, TaskOverview,
+    TaskState, Usage,
 };
 use shoal_docker_model::human::rfc3339;
 
+use crate::inspect::options::Scaling;
 use crate::publish;
 
 /// All of it.
@@ -68,7 +69,7 @@ pub fn service(service: &ServiceOverview) -> Value {
             "Min": it.min(),
             "Max": it.max_replicas,
             "Targets": Value::from_iter(it.targets.iter().map(ToString::to_string)),
-            "LastScaling": service.last_scaling.as_ref().map(scaling),
+            "LastScaling": service.last_scaling.as_ref().map(Scaling::from),
         })
     });
     json!({
@@ -87,11 +88,6 @@ pub fn service(service: &ServiceOverview) -> Value {
         "Autoscale": autoscale,
         "Options": service.options,
     })
-}
-
-pub fn scaling(scaling: &Scaling) -> Value {
-    let Scaling { at_ns, from, to, reason, .. } = scaling;
-    json!({ "Time": rfc3339(*at_ns), "From": from, "To": to, "Reason": reason })
 }
 
 pub fn node(node: &NodeOverview) -> Value {

@@ -11,6 +11,7 @@ use crate::listing::Format;
 use crate::output::{json_line, printable_json};
 
 mod objects;
+pub mod options;
 pub mod spec;
 
 pub use objects::{Document, node, task};

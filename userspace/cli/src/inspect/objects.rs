@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use shoal_api::{Attachment, Config, FileSpec, Network, Node, Secret, Service, Task};
 use shoal_docker_model::document::{self, File, Managers, Roots};
 
+use super::options::Scaling;
 use super::spec::{self, fill};
 
 /// An object that can be shown without knowing others.
@@ -28,7 +29,7 @@ impl Document for Service {
             fill(&mut shown, "/UpdateStatus", json!({ "Canary": true }));
         }
         if let Some(scaling) = &self.last_scaling {
-            shown["LastScaling"] = crate::overview::scaling(scaling);
+            shown["LastScaling"] = json!(Scaling::from(scaling));
         }
         // Runs count from 1 here, and from 0 in Docker.
         if let Some(job) = &self.job_status {

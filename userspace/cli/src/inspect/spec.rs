@@ -4,14 +4,11 @@
 //! differences that scripts rely on: defaults are filled in, a few empty fields are written, and
 //! empty objects are not.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use shoal_api::balancing::WHOLE;
-use shoal_api::duration::NEVER_NS;
 use shoal_api::{GenericResource, ServiceSpec, TaskSpec};
 use shoal_docker_model as docker;
-use shoal_docker_model::human::go_duration;
+
+use super::options::{ServiceOptions, TaskOptions};
 
 /// Objects of a task template that are omitted if empty: parent and name, inner ones first.
 const OMITTED: [(&str, &str); 6] = [
@@ -29,37 +26,7 @@ pub fn service(spec: &ServiceSpec) -> Value {
     document["TaskTemplate"] = spec.task.as_deref().map(task).unwrap_or_default();
     fill(&mut document, "", json!({ "Name": "" }));
     fill(&mut document, "/EndpointSpec", json!({ "Ports": [] }));
-    if let Some(schedule) = &spec.schedule {
-        document["Schedule"] = json!({
-            "Cron": schedule.cron,
-            "TimeZone": schedule.zone_name(),
-            "Overlap": schedule.overlap().word(),
-        });
-    }
-    if let Some(autoscale) = &spec.autoscale {
-        document["Autoscale"] = json!({
-            "MinReplicas": autoscale.min(),
-            "MaxReplicas": autoscale.max_replicas,
-            "ScaleOn": Value::from_iter(autoscale.targets.iter().map(ToString::to_string)),
-            "ScaleDownDelay": u64::try_from(autoscale.scale_down_delay().as_nanos()).unwrap_or(u64::MAX),
-        });
-    }
-    if let Some(policy) = &spec.balancing {
-        let ratio = |share: u32| f64::from(share) / f64::from(WHOLE);
-        document["Balancing"] = json!({
-            "Prefer": policy.prefer,
-            "SlowStart": policy.slow_start_ns,
-            "AffinityTimeout": policy.affinity_timeout_ns,
-            "Canary": ratio(policy.canary),
-            "CanaryMaxFailures": policy.canary_max_failures.map(ratio),
-            "OutlierEjection": !policy.no_outlier_ejection,
-        });
-        if !policy.backends.is_empty() {
-            let backends = policy.backends.iter();
-            document["Balancing"]["Backends"] =
-                backends.map(|it| json!({ "Address": it.address, "Weight": it.weight })).collect();
-        }
-    }
+    fill(&mut document, "", json!(ServiceOptions::from(spec)));
     for config in ["/UpdateConfig", "/RollbackConfig"] {
         fill(&mut document, config, json!({ "Monitor": 0 }));
         if let Some(ratio) = document.pointer_mut(&format!("{config}/MaxFailureRatio")) {
@@ -79,24 +46,7 @@ pub fn task(spec: &TaskSpec) -> Value {
     if let Some(reserved) = spec.reservations().filter(|it| !it.generic.is_empty()) {
         document["Resources"]["Reservations"]["GenericResources"] = generic(&reserved.generic);
     }
-    if let Some(after) = spec.placement.as_ref().and_then(|it| it.reschedule_after_ns) {
-        let after = if after == NEVER_NS { "never".to_owned() } else { go_duration(after) };
-        document["Placement"]["RescheduleAfter"] = after.into();
-    }
-    if spec.volume_overlap {
-        document["VolumeOverlap"] = "allow".into();
-    }
-    if let Some(check) = &spec.readiness {
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        document["Readiness"] = json!({
-            "Check": check.probe,
-            "Interval": nanos(check.interval()),
-            "Timeout": nanos(check.timeout()),
-            "StartPeriod": nanos(check.start_period()),
-            "Failures": check.threshold(false),
-            "Successes": check.threshold(true),
-        });
-    }
+    fill(&mut document, "", json!(TaskOptions::from(spec)));
     for (parent, name) in OMITTED {
         if let Some(Value::Object(fields)) = document.pointer_mut(parent) {
             fields.retain(|key, value| key != name || *value != json!({}));

@@ -11,6 +11,10 @@ use shoal_docker_model::{
     ServiceSpec, UpdateConfig,
 };
 
+use crate::inspect::options::{
+    Autoscale, Balancing, Readiness, Scaling, Schedule, ServiceOptions, TaskOptions,
+};
+
 /// The text of a service's document.
 pub fn text(service: &Value, now_ns: u64) -> String {
     let mut out = String::new();
@@ -20,6 +24,8 @@ pub fn text(service: &Value, now_ns: u64) -> String {
 
 fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     let spec: ServiceSpec = typed(&service["Spec"]);
+    let options: ServiceOptions = typed(&service["Spec"]);
+    let task_options: TaskOptions = typed(&service["Spec"]["TaskTemplate"]);
     writeln!(out, "\nID:\t\t{}\nName:\t\t{}", word(&service["ID"]), spec.name)?;
     let label = |(key, value): (&String, &String)| match value.as_str() {
         "" => key.clone(),
@@ -27,22 +33,23 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     };
     section(out, "Labels", spec.labels.iter().map(label))?;
     mode(out, &spec.mode)?;
-    if let Some(given) = service["Spec"].get("Autoscale") {
-        autoscale(out, given, &service["LastScaling"])?;
+    if let Some(policy) = &options.autoscale {
+        autoscale(out, policy, typed(&service["LastScaling"]))?;
     }
-    if let Some(given) = service["Spec"].get("Balancing") {
-        balancing(out, given)?;
+    if let Some(policy) = &options.balancing {
+        balancing(out, policy)?;
     }
-    if let Some(given) = service["Spec"]["TaskTemplate"].get("Readiness") {
-        readiness(out, given)?;
+    if let Some(check) = &task_options.readiness {
+        readiness(out, check)?;
     }
-    if let Some(given) = service["Spec"].get("Schedule") {
+    if let Some(given) = &options.schedule {
         schedule(out, given, &service["JobStatus"], now_ns)?;
     }
     if let Some(status) = service.get("UpdateStatus") {
         update_status(out, status, now_ns)?;
     }
-    placement(out, &spec.task.placement.unwrap_or_default())?;
+    let reschedule_after = task_options.placement.reschedule_after;
+    placement(out, &spec.task.placement.unwrap_or_default(), reschedule_after)?;
     if let Some(config) = &spec.update {
         update(out, config, "Update", "Update order:     ")?;
     }
@@ -109,53 +116,42 @@ fn mode(out: &mut String, mode: &Mode) -> Result {
     }
 }
 
-fn autoscale(out: &mut String, policy: &Value, last: &Value) -> Result {
-    let targets: Vec<&str> = policy["ScaleOn"].as_array().into_iter().flatten().map(word).collect();
-    writeln!(out, "Autoscale:\t{} to {} replicas", policy["MinReplicas"], policy["MaxReplicas"])?;
-    writeln!(out, " Scale On:\t{}", targets.join(", "))?;
-    let delay = go_duration(policy["ScaleDownDelay"].as_u64().unwrap_or_default());
-    writeln!(out, " Scale Down Delay:\t{delay}")?;
-    if last.is_object() {
-        let (time, reason) = (word(&last["Time"]), word(&last["Reason"]));
-        writeln!(out, " Last Scaling:\t{} to {} at {time}: {reason}", last["From"], last["To"])?;
-    }
-    Ok(())
+fn autoscale(out: &mut String, policy: &Autoscale, last: Option<Scaling>) -> Result {
+    writeln!(out, "Autoscale:\t{} to {} replicas", policy.min_replicas, policy.max_replicas)?;
+    writeln!(out, " Scale On:\t{}", policy.scale_on.join(", "))?;
+    writeln!(out, " Scale Down Delay:\t{}", go_duration(policy.scale_down_delay))?;
+    let Some(Scaling { time, from, to, reason }) = last else { return Ok(()) };
+    writeln!(out, " Last Scaling:\t{from} to {to} at {time}: {reason}")
 }
 
-fn balancing(out: &mut String, policy: &Value) -> Result {
-    let text = |name: &str| Some(word(&policy[name]).to_owned()).filter(|it| !it.is_empty());
-    let time = |name: &str| policy[name].as_u64().filter(|it| *it != 0).map(go_duration);
-    let share =
-        |name: &str| policy[name].as_f64().map(|it| format!("{}%", (it * 1e4).round() / 1e2));
+fn balancing(out: &mut String, policy: &Balancing) -> Result {
+    let time = |ns: u64| (ns != 0).then(|| go_duration(ns));
+    let percent = |ratio: f64| format!("{}%", (ratio * 1e4).round() / 1e2);
     let lines = [
-        ("Prefer", text("Prefer")),
-        ("Slow Start", time("SlowStart")),
-        ("Affinity Timeout", time("AffinityTimeout")),
-        ("Canary", share("Canary").filter(|it| it != "0%")),
-        ("Canary Max Failures", share("CanaryMaxFailures")),
-        ("Outlier Ejection", (policy["OutlierEjection"] == false).then(|| "off".to_owned())),
+        ("Prefer", Some(policy.prefer.clone()).filter(|it| !it.is_empty())),
+        ("Slow Start", time(policy.slow_start)),
+        ("Affinity Timeout", time(policy.affinity_timeout)),
+        ("Canary", Some(percent(policy.canary)).filter(|it| it != "0%")),
+        ("Canary Max Failures", policy.canary_max_failures.map(percent)),
+        ("Outlier Ejection", (!policy.outlier_ejection).then(|| "off".to_owned())),
     ];
     let line = |(name, value): (&str, Option<String>)| Some(format!("{name}:\t{}", value?));
-    let backend =
-        |it: &Value| format!("Backend:\t{}, weight {}", word(&it["Address"]), it["Weight"]);
-    let backends = policy["Backends"].as_array().into_iter().flatten().map(backend);
+    let backends =
+        policy.backends.iter().map(|it| format!("Backend:\t{}, weight {}", it.address, it.weight));
     section(out, "Balancing", lines.into_iter().filter_map(line).chain(backends))
 }
 
-fn readiness(out: &mut String, check: &Value) -> Result {
-    let time = |name: &str| go_duration(check[name].as_u64().unwrap_or_default());
-    writeln!(out, "Readiness:\t{}", word(&check["Check"]))?;
-    writeln!(out, " Interval:\t{}", time("Interval"))?;
-    writeln!(out, " Timeout:\t{}", time("Timeout"))?;
-    writeln!(out, " Start Period:\t{}", time("StartPeriod"))?;
-    writeln!(out, " Failures:\t{}", check["Failures"])?;
-    writeln!(out, " Successes:\t{}", check["Successes"])
+fn readiness(out: &mut String, check: &Readiness) -> Result {
+    writeln!(out, "Readiness:\t{}", check.check)?;
+    writeln!(out, " Interval:\t{}", go_duration(check.interval))?;
+    writeln!(out, " Timeout:\t{}", go_duration(check.timeout))?;
+    writeln!(out, " Start Period:\t{}", go_duration(check.start_period))?;
+    writeln!(out, " Failures:\t{}\n Successes:\t{}", check.failures, check.successes)
 }
 
-fn schedule(out: &mut String, schedule: &Value, job: &Value, now_ns: u64) -> Result {
-    writeln!(out, "Schedule:\t{}", word(&schedule["Cron"]))?;
-    writeln!(out, " Time Zone:\t{}", word(&schedule["TimeZone"]))?;
-    writeln!(out, " On Overlap:\t{}", word(&schedule["Overlap"]))?;
+fn schedule(out: &mut String, schedule: &Schedule, job: &Value, now_ns: u64) -> Result {
+    let Schedule { cron, time_zone, overlap } = schedule;
+    writeln!(out, "Schedule:\t{cron}\n Time Zone:\t{time_zone}\n On Overlap:\t{overlap}")?;
     let time = |name: &str, relative: fn(u64, u64) -> String| {
         let text = word(&job[name]);
         time::past(text, now_ns).ok().map(|at| format!("{text} ({})", relative(at, now_ns)))
@@ -188,7 +184,7 @@ fn update_status(out: &mut String, status: &Value, now_ns: u64) -> Result {
     writeln!(out, " Message:\t{}", word(&status["Message"]))
 }
 
-fn placement(out: &mut String, placement: &Placement) -> Result {
+fn placement(out: &mut String, placement: &Placement, reschedule_after: Option<String>) -> Result {
     writeln!(out, "Placement:")?;
     if !placement.constraints.is_empty() {
         writeln!(out, " Constraints:\t[{}]", placement.constraints.join(" "))?;
@@ -198,9 +194,8 @@ fn placement(out: &mut String, placement: &Placement) -> Result {
     if !spreads.is_empty() {
         writeln!(out, " Preferences:   [{}]", spreads.join(" "))?;
     }
-    // Only `inspect` has this field.
-    if let Some(after) = placement.rest.get("RescheduleAfter") {
-        writeln!(out, " Reschedule After:\t{}", word(after))?;
+    if let Some(after) = reschedule_after {
+        writeln!(out, " Reschedule After:\t{after}")?;
     }
     match placement.max_replicas {
         0 => Ok(()),

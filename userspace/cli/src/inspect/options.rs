@@ -1,0 +1,154 @@
+//! Shoal's own options as `inspect` shows them. Docker's JSON has no fields for them.
+//!
+//! Durations are nanoseconds, and shares are ratios from 0 to 1.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use shoal_api::balancing::WHOLE;
+use shoal_api::duration::NEVER_NS;
+use shoal_api::{ServiceSpec, TaskSpec};
+use shoal_docker_model::human::{go_duration, rfc3339};
+
+/// Declares objects whose JSON keys are their fields' names in Pascal case.
+macro_rules! objects {
+    ($($object:item)*) => {
+        $(#[derive(Default, Deserialize, Serialize)]
+        #[serde(rename_all = "PascalCase")]
+        $object)*
+    };
+}
+
+objects! {
+    /// The additions to a service's spec.
+    pub struct ServiceOptions {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub schedule: Option<Schedule>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub autoscale: Option<Autoscale>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub balancing: Option<Balancing>,
+    }
+
+    /// The additions to a task template.
+    pub struct TaskOptions {
+        #[serde(default)]
+        pub placement: Placement,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub volume_overlap: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub readiness: Option<Readiness>,
+    }
+
+    pub struct Schedule {
+        pub cron: String,
+        pub time_zone: String,
+        pub overlap: String,
+    }
+
+    pub struct Autoscale {
+        pub min_replicas: u64,
+        pub max_replicas: u64,
+        pub scale_on: Vec<String>,
+        pub scale_down_delay: u64,
+    }
+
+    /// The autoscaler's latest change.
+    pub struct Scaling {
+        pub time: String,
+        pub from: u64,
+        pub to: u64,
+        pub reason: String,
+    }
+
+    pub struct Balancing {
+        pub prefer: String,
+        pub slow_start: u64,
+        pub affinity_timeout: u64,
+        pub canary: f64,
+        pub canary_max_failures: Option<f64>,
+        pub outlier_ejection: bool,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub backends: Vec<Backend>,
+    }
+
+    pub struct Backend {
+        pub address: String,
+        pub weight: u32,
+    }
+
+    pub struct Placement {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub reschedule_after: Option<String>,
+    }
+
+    pub struct Readiness {
+        pub check: String,
+        pub interval: u64,
+        pub timeout: u64,
+        pub start_period: u64,
+        pub failures: u32,
+        pub successes: u32,
+    }
+}
+
+impl From<&ServiceSpec> for ServiceOptions {
+    fn from(spec: &ServiceSpec) -> Self {
+        let ratio = |share: u32| f64::from(share) / f64::from(WHOLE);
+        let backend = |it: &shoal_api::ExternalBackend| Backend {
+            address: it.address.clone(),
+            weight: it.weight,
+        };
+        Self {
+            schedule: spec.schedule.as_ref().map(|it| Schedule {
+                cron: it.cron.clone(),
+                time_zone: it.zone_name().to_owned(),
+                overlap: it.overlap().word().to_owned(),
+            }),
+            autoscale: spec.autoscale.as_ref().map(|it| Autoscale {
+                min_replicas: it.min(),
+                max_replicas: it.max_replicas,
+                scale_on: it.targets.iter().map(ToString::to_string).collect(),
+                scale_down_delay: nanos(it.scale_down_delay()),
+            }),
+            balancing: spec.balancing.as_ref().map(|it| Balancing {
+                prefer: it.prefer.clone(),
+                slow_start: it.slow_start_ns,
+                affinity_timeout: it.affinity_timeout_ns,
+                canary: ratio(it.canary),
+                canary_max_failures: it.canary_max_failures.map(ratio),
+                outlier_ejection: !it.no_outlier_ejection,
+                backends: it.backends.iter().map(backend).collect(),
+            }),
+        }
+    }
+}
+
+impl From<&TaskSpec> for TaskOptions {
+    fn from(spec: &TaskSpec) -> Self {
+        let after = spec.placement.as_ref().and_then(|it| it.reschedule_after_ns);
+        let after = after.map(|ns| if ns == NEVER_NS { "never".into() } else { go_duration(ns) });
+        Self {
+            placement: Placement { reschedule_after: after },
+            volume_overlap: spec.volume_overlap.then(|| "allow".to_owned()),
+            readiness: spec.readiness.as_ref().map(|it| Readiness {
+                check: it.probe.clone(),
+                interval: nanos(it.interval()),
+                timeout: nanos(it.timeout()),
+                start_period: nanos(it.start_period()),
+                failures: it.threshold(false),
+                successes: it.threshold(true),
+            }),
+        }
+    }
+}
+
+impl From<&shoal_api::Scaling> for Scaling {
+    fn from(it: &shoal_api::Scaling) -> Self {
+        Self { time: rfc3339(it.at_ns), from: it.from, to: it.to, reason: it.reason.clone() }
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
