@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use anyhow::{Result, ensure};
 use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
 use shoal_doctor::{Finding, Severity, Subject, Target, diagnose};
+use shoal_terminal::listing::Format;
 use tokio::time::timeout;
 
-use crate::listing::Format;
 use crate::{inspect, say};
 
 /// Flags and arguments of `shoal doctor`.

@@ -7,15 +7,12 @@
 //! Verbs ask a daemon over its socket and know nothing of how it works. Whoever embeds this brings
 //! the one that `shoal daemon` runs.
 
-// First, so that its `eprintln!` is that of all other modules.
 #[macro_use]
-mod output;
+extern crate shoal_terminal;
 
 mod address;
-mod bench;
 mod cluster;
 mod completion;
-mod dashboard;
 mod deny;
 mod dial_stdio;
 mod doctor;
@@ -23,30 +20,23 @@ mod each;
 mod events;
 mod exec;
 mod flows;
-pub mod http_server;
 mod image;
 mod info;
 mod inspect;
-mod listing;
 mod login;
 mod logs;
 mod manual;
 mod metrics;
-mod migrate;
 mod network;
 mod node;
-mod overview;
 mod parse;
 mod partial_file;
 mod publish;
 mod reference;
-mod responder;
 mod secret;
 mod service;
 mod stack;
 mod task;
-mod template;
-mod top;
 mod trace;
 mod usage;
 mod volume;
@@ -59,11 +49,10 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use shoal_client::{Client, Host};
 use shoal_config::{self as config, Config, Environment};
+use shoal_terminal::{Usage, say, sentence};
+use shoal_tools::{bench, dashboard, migrate, responder, top};
 
 use cluster::{backup, ca, init, join, join_token, leave, restore, unlock, unlock_key, update};
-pub use output::printable_json;
-use output::{say, sentence};
-use usage::Usage;
 
 /// Runs services on a cluster of Linux hosts and balances their traffic in the kernel.
 #[derive(Parser)]

@@ -12,8 +12,7 @@ use shoal_client::logs::Logs;
 use shoal_docker_model::human::{now_ns, rfc3339};
 use shoal_docker_model::resolve::{ResolveError, resolve};
 use shoal_docker_model::time;
-
-use super::listing::short;
+use shoal_terminal::listing::short;
 
 /// Bytes of one line that are held back until the line is whole.
 const LINE_MAX: usize = 1 << 20;

@@ -3,10 +3,9 @@
 //! Short form `[[IP:]PUBLISHED:]TARGET[/PROTOCOL]`, where both ports may be ranges of equal length,
 //! or long form `published=8080,target=80,protocol=tcp,mode=ingress,host_ip=192.0.2.80`.
 
-use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
-use shoal_api::{IpAddress, PortConfig, Protocol, PublishMode, address, single_ports};
+use shoal_api::{IpAddress, PortConfig, Protocol, PublishMode, address};
 
 /// The ports of one `-p`.
 #[derive(Clone, Debug, PartialEq)]
@@ -145,59 +144,10 @@ fn port_config(published: u16, target: u16, protocol: Protocol) -> PortConfig {
     }
 }
 
-/// `*:8080->80/tcp, *:9000->90/udp`: what every node answers on, as `service ls` shows it.
-pub fn show_ingress(ports: &[PortConfig]) -> String {
-    let ingress: Vec<PortConfig> = ports.iter().filter(|port| !port.is_host()).copied().collect();
-    show(&ingress)
-}
-
-/// The address of a port, and its protocol.
-type Place = (Option<IpAddr>, &'static str);
-
-/// Ports with neighbours in one range: each published port to its own target, or all to one.
-pub fn show(ports: &[PortConfig]) -> String {
-    let port = |port: PortConfig| {
-        ((port.ip(), port.protocol().word()), port.published_port, port.target_port)
-    };
-    let mut ports: Vec<_> = single_ports(ports).map(port).collect();
-    ports.sort_unstable();
-    let mut ranges: Vec<(Place, [u32; 2], [u32; 2])> = Vec::new();
-    for (protocol, published, target) in ports {
-        match ranges.last_mut() {
-            Some((last, [from, to], [first, into]))
-                if *last == protocol
-                    && *to + 1 == published
-                    && (*into + 1 == target && (*first != *into || from == to)
-                        || *into == target && first == into) =>
-            {
-                (*to, *into) = (published, target);
-            }
-            _ => ranges.push((protocol, [published; 2], [target; 2])),
-        }
-    }
-    let side = |[first, last]: [u32; 2]| match first == last {
-        true => first.to_string(),
-        false => format!("{first}-{last}"),
-    };
-    let show = |&((ip, protocol), published, target): &(Place, [u32; 2], [u32; 2])| {
-        let ip = match ip {
-            None => "*".to_owned(),
-            Some(IpAddr::V4(ip)) => ip.to_string(),
-            Some(IpAddr::V6(ip)) => format!("[{ip}]"),
-        };
-        format!("{ip}:{}->{}/{protocol}", side(published), side(target))
-    };
-    ranges.iter().map(show).collect::<Vec<_>>().join(", ")
-}
-
-/// `*:8080->80/tcp,*:9000->90/udp`: what a task's own node answers on, as `service ps` shows it.
-pub fn show_host(ports: &[PortConfig]) -> String {
-    let known = ports.iter().filter(|port| port.is_host() && port.published_port != 0);
-    known.map(|port| show(std::slice::from_ref(port))).collect::<Vec<_>>().join(",")
-}
-
 #[cfg(test)]
 mod tests {
+    use shoal_terminal::ports::{show, show_host, show_ingress};
+
     use super::*;
 
     fn check(text: &str, expected: &str) {

@@ -41,11 +41,6 @@ const DOCKERS: [(&str, &str); 22] = [
     ("version", "`shoal --version`, or `shoal info` for the daemon's"),
 ];
 
-/// The command was wrong, not its outcome: exit code 125.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct Usage(pub String);
-
 /// Prints help, version or the fault, and says how the process ends.
 ///
 /// * `shoal` - all that can be typed.

@@ -16,7 +16,7 @@ const WHOLE: &str = "test(=mesh::every_host_answers_for_every_task_and_scaling_i
 /// these in it. A test holds the list complete.
 const MODULES: &[(&str, &[&str])] = &[
     ("api_socket", &["userspace/engine-api/", "userspace/proxy/", "userspace/client/"]),
-    ("bench", &["cli/src/bench", "cli/src/responder"]),
+    ("bench", &["tools/src/bench", "tools/src/responder"]),
     ("causes", &["userspace/node/", "doctor", "allocator"]),
     ("copy", &["shim/src/copy", "engine-api/src/native/archive", "routes/archive"]),
     (
@@ -40,7 +40,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("engine_api", CLIENTS),
     ("examples", &["examples/"]),
     ("exec", RUNTIME),
-    ("figures", &["autoscal", "metrics", "usage", "meter", "cli/src/top", "cli/src/flows"]),
+    ("figures", &["autoscal", "metrics", "usage", "meter", "tools/src/top", "cli/src/flows"]),
     ("files", RUNTIME),
     ("host_network", &["userspace/agent/", "userspace/shim/", "host_network"]),
     ("host_settings", &["userspace/dataplane/", "docs/installation.md"]),
@@ -104,9 +104,13 @@ const RUNTIME: &[&str] =
 const CLIENTS: &[&str] = &[
     "userspace/cli/",
     "userspace/client/",
+    "userspace/config/",
     "userspace/docker-model/",
+    "userspace/doctor/",
     "userspace/engine-api/",
     "userspace/stack/",
+    "userspace/terminal/",
+    "userspace/tools/",
 ];
 /// The reference, beside what the binary says.
 const REFERENCE: &str = "test(=the_reference_is_what_the_binary_says)";

@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 33] = [
+const TABLE: [(&str, &[&str]); 35] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -45,11 +45,27 @@ const TABLE: [(&str, &[&str]); 33] = [
     ("shoal-config", &["shoal-api"]),
     ("shoal-client", &["shoal-api", "shoal-docker-model", "shoal-proxy", "shoal-stack"]),
     ("shoal-doctor", &["shoal-api", "shoal-client", "shoal-datapath", "shoal-docker-model"]),
+    ("shoal-terminal", &["shoal-api", "shoal-client", "shoal-docker-model"]),
+    (
+        "shoal-tools",
+        &[
+            "shoal-api",
+            "shoal-client",
+            "shoal-config",
+            "shoal-datapath",
+            "shoal-docker-model",
+            "shoal-doctor",
+            "shoal-stack",
+            "shoal-terminal",
+        ],
+    ),
     // It asks daemons and holds nothing of theirs. The shim runs commands in tasks; of the datapath
     // it has the names of what is counted.
     (
         "shoal-cli",
         &[
+            "shoal-tools",
+            "shoal-terminal",
             "shoal-doctor",
             "shoal-client",
             "shoal-config",
@@ -67,6 +83,8 @@ const TABLE: [(&str, &[&str]); 33] = [
     (
         "shoal-node",
         &[
+            "shoal-tools",
+            "shoal-terminal",
             "shoal-client",
             "shoal-config",
             "shoal-cli",

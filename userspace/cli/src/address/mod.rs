@@ -9,10 +9,10 @@ use shoal_api::{Address, RemoveAddressRequest};
 use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 use shoal_doctor::floating::Reports;
+use shoal_terminal::listing::{Format, Listing, Output, short};
 
 use crate::each::each;
 use crate::inspect::formatted;
-use crate::listing::{Format, Listing, Output, short};
 use crate::say;
 
 /// Verbs of `shoal address`.

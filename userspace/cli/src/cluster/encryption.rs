@@ -7,9 +7,9 @@ use shoal_api::constraint::abridged;
 use shoal_api::escape::terminal;
 use shoal_api::{Cluster, Encrypt, Encryption, EncryptionPhase, NodeState};
 use shoal_client::Client;
+use shoal_terminal::output::sentence;
 use tokio::time::{Instant, sleep};
 
-use crate::output::sentence;
 use crate::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

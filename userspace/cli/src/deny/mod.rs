@@ -13,8 +13,8 @@ use shoal_api::deny_list::Lists;
 use shoal_api::limits::MOST_DENIED;
 use shoal_api::{UpdateDenyListRequest, deny_list, suggest, text};
 use shoal_client::{Client, needs_upgrade};
+use shoal_terminal::listing::{Listing, Output};
 
-use crate::listing::{Listing, Output};
 use crate::{say, sentence, warn};
 
 /// Shards that one request changes at most: all of them would not fit in a Raft entry.

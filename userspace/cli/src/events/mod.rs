@@ -18,13 +18,13 @@ use shoal_client::runs;
 use shoal_docker_model::filter::Filter;
 use shoal_docker_model::human::now_ns;
 use shoal_docker_model::time;
+use shoal_terminal::listing::Format;
+use shoal_terminal::output::json_line;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::filters::Wanted;
 use self::leadership::Leadership;
 use self::reschedules::Reschedules;
-use super::listing::Format;
-use super::output::json_line;
 use super::say;
 
 /// Flags of `shoal events`.

@@ -16,10 +16,10 @@ use shoal_api::{FlowsRequest, FlowsResponse, InfoResponse, NodeRole, NodeState, 
 use shoal_client::Client;
 use shoal_client::node::NodeRuntime;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::listing::Format;
+use shoal_terminal::output::json_line;
 use tokio::time::{sleep, timeout};
 
-use crate::listing::Format;
-use crate::output::json_line;
 use crate::{parse, say, sentence};
 
 /// Between two looks at which nodes have tasks.

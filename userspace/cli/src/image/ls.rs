@@ -9,9 +9,9 @@ use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::size;
 use shoal_docker_model::human::{ago, now_ns, rfc3339};
 use shoal_docker_model::time;
+use shoal_terminal::listing::{Listing, Output};
 
 use super::SHORT;
-use crate::listing::{Listing, Output};
 use crate::{Usage, say};
 
 /// Flags of `shoal image ls`.

@@ -3,9 +3,9 @@
 use clap::Subcommand;
 use shoal_api::{GetImageRequest, Reference, RemoveImageRequest, RemoveImageResponse};
 use shoal_client::Client;
+use shoal_terminal::listing::Format;
 
 use crate::inspect::formatted;
-use crate::listing::Format;
 use crate::{say, sentence};
 
 mod inspect;

@@ -9,10 +9,10 @@ use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{now_ns, size};
 use shoal_docker_model::time;
+use shoal_terminal::listing::Format;
+use shoal_terminal::output::confirm;
 
 use crate::inspect::formatted;
-use crate::listing::Format;
-use crate::output::confirm;
 use crate::{Usage, say};
 
 /// Flags of `shoal image prune`.

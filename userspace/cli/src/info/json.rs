@@ -118,7 +118,7 @@ fn swarm(view: &View) -> Value {
         swarm["UnreachableNodes"] = info.unreachable_nodes.clone().into();
     }
     if let Some(wireguard) = &info.wireguard {
-        swarm["Encryption"] = super::wireguard::document(wireguard);
+        swarm["Encryption"] = shoal_terminal::wireguard::document(wireguard);
     }
     if info.health_port != 0 {
         let (port, why) = (info.health_port, &info.unhealthy);

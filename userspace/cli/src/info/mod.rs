@@ -4,13 +4,12 @@
 mod bypass;
 mod json;
 mod text;
-pub mod wireguard;
 
 use shoal_api::{Cluster, InfoResponse, LocalState, Node, NodeRole};
 use shoal_client::Client;
+use shoal_terminal::listing::Format;
+use shoal_terminal::output::json_line;
 
-use crate::listing::Format;
-use crate::output::json_line;
 use crate::say;
 
 /// Flags of `shoal info`.

@@ -72,7 +72,7 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
         }
     }
     if let Some(wireguard) = &info.wireguard {
-        super::wireguard::write(out, wireguard)?;
+        shoal_terminal::wireguard::write(out, wireguard)?;
     }
     super::bypass::write(out, info)?;
     crate::xdp::write(out, &crate::xdp::of_info(info))?;

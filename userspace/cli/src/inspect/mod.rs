@@ -5,10 +5,10 @@
 
 use serde_json::Value;
 use shoal_api::escape;
+use shoal_terminal::listing::Format;
+use shoal_terminal::output::{json_line, printable_json};
 
 use crate::Usage;
-use crate::listing::Format;
-use crate::output::{json_line, printable_json};
 
 mod objects;
 pub mod options;

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 use shoal_api::{Attachment, Config, FileSpec, Network, Node, Secret, Service, Task};
 use shoal_docker_model::document::{self, File, Managers, Roots};
+use shoal_tools::overview::Scaling;
 
-use super::options::Scaling;
 use super::spec::{self, fill};
 
 /// An object that can be shown without knowing others.

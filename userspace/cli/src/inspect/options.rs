@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use shoal_api::balancing::WHOLE;
 use shoal_api::duration::NEVER_NS;
 use shoal_api::{ServiceSpec, TaskSpec};
-use shoal_docker_model::human::{go_duration, rfc3339};
+use shoal_docker_model::human::go_duration;
 
 /// Declares objects whose JSON keys are their fields' names in Pascal case.
 macro_rules! objects {
@@ -51,14 +51,6 @@ objects! {
         pub max_replicas: u64,
         pub scale_on: Vec<String>,
         pub scale_down_delay: u64,
-    }
-
-    /// The autoscaler's latest change.
-    pub struct Scaling {
-        pub time: String,
-        pub from: u64,
-        pub to: u64,
-        pub reason: String,
     }
 
     pub struct Balancing {
@@ -140,12 +132,6 @@ impl From<&TaskSpec> for TaskOptions {
                 successes: it.threshold(true),
             }),
         }
-    }
-}
-
-impl From<&shoal_api::Scaling> for Scaling {
-    fn from(it: &shoal_api::Scaling) -> Self {
-        Self { time: rfc3339(it.at_ns), from: it.from, to: it.to, reason: it.reason.clone() }
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use anyhow::ensure;
 use shoal_client::Client;
 use shoal_doctor::{Area, Severity, examine, settled};
+use shoal_terminal::listing::{Listing, Output, short};
 
-use crate::listing::{Listing, Output, short};
 use crate::say;
 
 const COLUMNS: &[(&str, &str)] = &[("NODE", "Node"), ("STATE", "State"), ("FINDING", "Finding")];

@@ -4,9 +4,9 @@ use serde_json::Value;
 use shoal_api::Everybody;
 use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::listing::Format;
 
 use crate::inspect::{Document, formatted};
-use crate::listing::Format;
 use crate::say;
 
 /// Flags and arguments of `shoal network inspect`.

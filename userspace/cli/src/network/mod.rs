@@ -5,8 +5,8 @@ use shoal_api::Network;
 use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::rfc3339;
+use shoal_terminal::listing::{Listing, Output, short};
 
-use crate::listing::{Listing, Output, short};
 use crate::say;
 
 mod create;

@@ -11,9 +11,9 @@ use serde_json::Value;
 use shoal_api::{Counter, ReasonCount, TaskTraffic, TrafficRequest, TrafficResponse};
 use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
 use shoal_docker_model::human::{bytes, natural, parse_duration};
+use shoal_terminal::listing::{Listing, Output, short};
 use tokio::time::timeout;
 
-use crate::listing::{Listing, Output, short};
 use crate::say;
 
 /// Flags and arguments of `shoal network stats`.

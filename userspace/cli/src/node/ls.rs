@@ -6,9 +6,9 @@ use shoal_docker_model::document::Reachability;
 use shoal_docker_model::document::Roots;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{capitalized, natural};
+use shoal_terminal::listing::{Format, Listing, Output};
 
 use super::View;
-use crate::listing::{Format, Listing, Output};
 use crate::say;
 
 /// Flags of `shoal node ls`.

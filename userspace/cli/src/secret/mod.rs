@@ -14,9 +14,9 @@ use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{duration, natural, now_ns};
 use shoal_docker_model::resolve::{Named, resolve};
+use shoal_terminal::listing::{Listing, Output};
 
 use crate::each::each;
-use crate::listing::{Listing, Output};
 use crate::say;
 
 /// Verbs of `shoal secret`.

@@ -162,7 +162,6 @@ mod tests {
     use shoal_api::{Affinity, RestartCondition};
 
     use super::*;
-    use crate::publish;
 
     #[derive(Parser)]
     #[command(args_override_self = true)]
@@ -218,7 +217,7 @@ mod tests {
         assert_eq!((placement.max_replicas, placement.constraints.len()), (2, 1));
         assert_eq!(spec.update.unwrap().order(), shoal_api::UpdateOrder::StartFirst);
         assert_eq!(
-            publish::show(&spec.endpoint.unwrap().ports),
+            shoal_terminal::ports::show(&spec.endpoint.unwrap().ports),
             "*:8080->80/tcp, *:53-54->53-54/udp"
         );
         assert_eq!((spec.replicas, spec.labels["k"].as_str()), (3, "v"));

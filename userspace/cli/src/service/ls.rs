@@ -6,11 +6,11 @@ use shoal_api::{Node, NodeState, Service, ServiceMode, ServiceStatus, Task, Task
 use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{ahead, natural, now_ns};
+use shoal_terminal::listing::{Listing, Output, short};
 
 use super::note::note;
 use crate::image::without_digest;
-use crate::listing::{Listing, Output, short};
-use crate::{publish, say};
+use crate::say;
 
 /// Flags of `shoal service ls`.
 #[derive(clap::Args)]
@@ -115,7 +115,7 @@ fn render(
             service.mode().word().replace('-', " "),
             replicas(service, &status),
             without_digest(&container.image),
-            publish::show_ingress(&service.ports),
+            shoal_terminal::ports::show_ingress(&service.ports),
         ];
         cells.extend(schedule(service, now_ns));
         cells.push(note(service.update_status.as_ref(), status.crash_loop_at_ns, now_ns));
@@ -172,7 +172,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::listing::Format;
+    use shoal_terminal::listing::Format;
 
     fn service(name: &str, mode: ServiceMode) -> Service {
         let container = ContainerSpec { image: "rootfs:/".into(), ..ContainerSpec::default() };

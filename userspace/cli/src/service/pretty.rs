@@ -10,9 +10,10 @@ use shoal_docker_model::{
     ContainerSpec, EndpointSpec, File, HealthConfig, LogDriver, Mode, Placement, Port, Resources,
     ServiceSpec, UpdateConfig,
 };
+use shoal_tools::overview::Scaling;
 
 use crate::inspect::options::{
-    Autoscale, Balancing, Readiness, Scaling, Schedule, ServiceOptions, TaskOptions,
+    Autoscale, Balancing, Readiness, Schedule, ServiceOptions, TaskOptions,
 };
 
 /// The text of a service's document.

@@ -10,8 +10,7 @@ use std::time::Duration;
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_api::{ServiceMode, TaskState, escape};
 use shoal_client::rollout::convergence::{Convergence, Place, PlaceState};
-
-use crate::listing::short;
+use shoal_terminal::listing::short;
 
 /// Docker shows no single tasks above this many.
 const PLACES_MAX: u64 = 20;

@@ -23,9 +23,9 @@ use shoal_client::stack::obstacles;
 use shoal_client::stack::plan::{FileStep, Plan, ServiceStep};
 use shoal_client::stack::present::Present;
 use shoal_stack::{IMAGE_LABEL, Stack};
+use shoal_terminal::listing::table;
 
 use super::load::{self, Files};
-use crate::listing::table;
 use crate::service::{self, Change, Wait, prepare};
 use crate::{login, parse, say, sentence, warn};
 

@@ -8,8 +8,8 @@ use shoal_client::stack::present::is_of;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::natural;
 use shoal_stack::NAMESPACE_LABEL;
+use shoal_terminal::listing::{Listing, Output};
 
-use crate::listing::{Listing, Output};
 use crate::{say, service, task};
 
 /// Flags of `shoal stack ls`.

@@ -21,10 +21,14 @@ use shoal_api::{
 use shoal_client::stack::carry_over::carry_over;
 use shoal_docker_model as docker;
 use shoal_stack::{HostContext, IMAGE_LABEL, NAMESPACE_LABEL, Project, Stack, Text};
+use shoal_tools::migrate::{Args, run};
 
 use crate::inspect;
-use crate::migrate::tests::migrated;
 use crate::service::create;
+
+#[allow(dead_code, reason = "the tests of `migrate` use the rest")]
+#[path = "../../../tools/src/migrate/tests/harness.rs"]
+mod migration;
 
 pub fn stack(text: &str) -> Stack {
     let outside = HostContext {
@@ -439,5 +443,6 @@ fn migrate_writes_every_field_that_a_file_can_state() {
         "secrets": file,
         "configs": file,
     });
-    assert_eq!(migrated(swarm), stack(FILE).services.remove(0).spec);
+    let migrated = migration::Moved::of(swarm).services().into_values().next().unwrap();
+    assert_eq!(migrated, stack(FILE).services.remove(0).spec);
 }

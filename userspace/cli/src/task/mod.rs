@@ -11,10 +11,10 @@ use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{ago, capitalized, now_ns};
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::listing::{Format, Listing, Output, short};
 
 use crate::image::without_digest;
-use crate::listing::{Format, Listing, Output, short};
-use crate::{exec, inspect, logs, publish, say};
+use crate::{exec, inspect, logs, say};
 
 /// Verbs of `shoal task`.
 #[derive(Subcommand)]
@@ -286,7 +286,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
             capitalized(task.desired_state().word()),
             format!("{state} {}{mark}", ago(status.timestamp_ns, now_ns)),
             error(&status.err, list.no_trunc),
-            publish::show_host(&task.ports),
+            shoal_terminal::ports::show_host(&task.ports),
         ];
         let extra = vec![
             // What a script asks for, without the words around it.

@@ -4,10 +4,10 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use shoal_api::{Candidate, ExplainRequest, ExplainResponse, Protocol, Task};
 use shoal_client::Client;
+use shoal_terminal::listing::{Format, short};
+use shoal_terminal::output::json_line;
 
 use super::Nodes;
-use crate::listing::{Format, short};
-use crate::output::json_line;
 use crate::{doctor, say};
 
 /// Prints the way.

@@ -14,11 +14,11 @@ use anyhow::bail;
 use ipnetwork::IpNetwork;
 use shoal_api::{LocalState, NodeRole, TraceRequest, escape};
 use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
+use shoal_terminal::listing::{Format, short};
+use shoal_terminal::output::json_line;
 use tokio::time::timeout;
 
 use self::line::{HEADER, json, text};
-use super::listing::{Format, short};
-use super::output::json_line;
 use super::{Usage, say};
 
 /// Flags of `shoal trace`.

@@ -10,10 +10,10 @@ use shoal_api::volume_use::Usage;
 use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{rfc3339, size};
+use shoal_terminal::listing::{Format, Listing, Output};
 
 use self::inventory::Scope;
 use crate::inspect::formatted;
-use crate::listing::{Format, Listing, Output};
 use crate::say;
 
 mod archive;

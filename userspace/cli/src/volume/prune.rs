@@ -9,11 +9,11 @@ use shoal_api::escape;
 use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::size;
+use shoal_terminal::listing::Format;
+use shoal_terminal::output::confirm;
 
 use super::inventory::Scope;
 use crate::inspect::formatted;
-use crate::listing::Format;
-use crate::output::confirm;
 use crate::{say, sentence};
 
 /// Flags of `shoal volume prune`.

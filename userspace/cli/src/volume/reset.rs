@@ -8,8 +8,8 @@ use shoal_client::Client;
 use shoal_client::node::NodeRuntime;
 use shoal_client::volume::locations;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::output::confirm;
 
-use crate::output::confirm;
 use crate::say;
 
 /// Flags and arguments of `shoal volume reset`.

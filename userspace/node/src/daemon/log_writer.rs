@@ -6,8 +6,8 @@
 use std::io::{self, Write};
 
 use shoal_api::escape;
-use shoal_cli::printable_json;
 use shoal_config::LogFormat;
+use shoal_terminal::output::printable_json;
 
 /// Takes one whole event with each write, as `tracing-subscriber` gives them.
 pub struct LogWriter<W> {

@@ -11,12 +11,12 @@ use std::io::IsTerminal as _;
 use shoal_api::{SortKey, Words as _};
 use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::listing::{self, Format};
+use shoal_terminal::output::json_line;
+use shoal_terminal::{Usage, say};
 
 use self::state::{Scope, State};
 use self::table::List;
-use crate::listing::{self, Format};
-use crate::output::json_line;
-use crate::{Usage, say};
 
 /// Flags of `shoal top`.
 #[derive(clap::Args)]

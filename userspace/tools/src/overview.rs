@@ -2,18 +2,37 @@
 //!
 //! Figures are plain numbers: seconds, bytes, cores, and rates per second. `null` means unknown.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use shoal_api::{
     DropSample, HistoryPoint, NodeOverview, OverviewResponse, ServiceOverview, TaskOverview,
     TaskState, Usage,
 };
 use shoal_docker_model::human::rfc3339;
+use shoal_terminal::ports;
 
-use crate::inspect::options::Scaling;
-use crate::publish;
+/// The autoscaler's latest change to a service.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Scaling {
+    /// When it happened, in RFC 3339.
+    pub time: String,
+    /// The replicas before.
+    pub from: u64,
+    /// The replicas after.
+    pub to: u64,
+    /// The measurement that caused it.
+    pub reason: String,
+}
 
-/// All of it.
-pub fn cluster(overview: &OverviewResponse) -> Value {
+impl From<&shoal_api::Scaling> for Scaling {
+    fn from(it: &shoal_api::Scaling) -> Self {
+        Self { time: rfc3339(it.at_ns), from: it.from, to: it.to, reason: it.reason.clone() }
+    }
+}
+
+/// The whole overview.
+pub(crate) fn cluster(overview: &OverviewResponse) -> Value {
     let counts = overview.counts.unwrap_or_default();
     let drop = |DropSample { reason, packets, total }: &DropSample| {
         let known = shoal_datapath::Reason::ALL.iter().find(|it| it.name() == reason);
@@ -54,7 +73,7 @@ pub fn cluster(overview: &OverviewResponse) -> Value {
     })
 }
 
-pub fn service(service: &ServiceOverview) -> Value {
+pub(crate) fn service(service: &ServiceOverview) -> Value {
     let update = service.update.as_ref().and_then(|status| {
         Some(json!({
             "State": status.state().word()?,
@@ -77,7 +96,7 @@ pub fn service(service: &ServiceOverview) -> Value {
         "Name": service.name,
         "Mode": service.mode().word(),
         "Image": service.image,
-        "Ports": publish::show(&service.ports),
+        "Ports": ports::show(&service.ports),
         "RunningTasks": service.running_tasks,
         "DesiredTasks": service.desired_tasks,
         "Backends": service.backends.map(|it| json!({ "Ready": it.ready, "Total": it.total })),
@@ -90,7 +109,7 @@ pub fn service(service: &ServiceOverview) -> Value {
     })
 }
 
-pub fn node(node: &NodeOverview) -> Value {
+pub(crate) fn node(node: &NodeOverview) -> Value {
     let host = node.host.map(|host| {
         json!({ "CPU": host.cpu, "MemoryBytes": host.memory_bytes, "FlowTableFill": host.flow_table_fill })
     });
@@ -113,11 +132,11 @@ pub fn node(node: &NodeOverview) -> Value {
     })
 }
 
-pub fn role(node: &NodeOverview) -> &'static str {
+pub(crate) fn role(node: &NodeOverview) -> &'static str {
     if node.is_leader { "leader" } else { node.role().word() }
 }
 
-pub fn task(task: &TaskOverview) -> Value {
+pub(crate) fn task(task: &TaskOverview) -> Value {
     json!({
         "ID": task.id,
         "Name": task.name,
@@ -135,7 +154,7 @@ pub fn task(task: &TaskOverview) -> Value {
 }
 
 /// What a task does now, in one word.
-pub fn state(task: &TaskOverview) -> &'static str {
+pub(crate) fn state(task: &TaskOverview) -> &'static str {
     match task.state() {
         _ if task.is_lost => "lost",
         _ if task.desired_state() > TaskState::Complete => "stopping",

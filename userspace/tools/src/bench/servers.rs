@@ -6,14 +6,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use clap::Parser;
-use shoal_api::{CreateServiceRequest, Node, Protocol, RemoveServiceRequest, Service, TaskState};
+use shoal_api::{
+    ContainerSpec, CreateServiceRequest, NetworkAttachmentConfig, Node, PortConfig, Protocol,
+    RemoveServiceRequest, RestartCondition, Service, ServiceMode, ServiceSpec, TaskSpec, TaskState,
+};
 use shoal_client::Client;
 use shoal_docker_model::human::now_ns;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
-
-use crate::service::create;
 
 /// Its value is the Unix time, in seconds, after which no run uses the service.
 const EXPIRES: &str = "shoal-bench.expires";
@@ -37,12 +37,6 @@ pub struct Published {
     pub udp: Option<u16>,
 }
 
-#[derive(Parser)]
-struct Create {
-    #[command(flatten)]
-    args: create::Args,
-}
-
 impl<'c> Servers<'c> {
     pub fn new(client: &'c Client) -> Self {
         Self { client, name: format!("{PREFIX}{:08x}", rand::random::<u32>()) }
@@ -64,32 +58,47 @@ impl<'c> Servers<'c> {
     ) -> Result<Published> {
         let lifetime = (START_TIMEOUT + lifetime).as_secs();
         let binary = binary.to_str().context("the path of the binary is not UTF-8")?;
-        let label = format!("--label={EXPIRES}={}", now_ns() / 1_000_000_000 + lifetime);
-        let constraint = format!("--constraint=node.id=={}", node.id);
-        let identity = format!("--env=SHOAL_TASK_NAME={}", self.name);
+        let expires = (now_ns() / 1_000_000_000 + lifetime).to_string();
         let exit = format!("--exit-after={lifetime}s");
         let mut control = self.client.control().await?;
         let mut ids = Vec::new();
-        for (suffix, network, port) in
-            [("direct", "--network=host", direct_port), ("mesh", "--publish=target=8080", 8080)]
-        {
-            let (name, port) = (format!("--name={}-{suffix}", self.name), format!("--port={port}"));
-            let flags = [
-                "create",
-                &name,
-                &label,
-                &constraint,
-                &identity,
-                network,
-                "--restart-condition=none",
-            ];
-            let server =
-                ["--user=65534", "rootfs:/", binary, "responder", &port, &exit, "--linger=0s"];
-            let publish_udp =
-                (with_udp && suffix == "mesh").then_some("--publish=target=8080,protocol=udp");
-            let words = flags.into_iter().chain(publish_udp).chain(server);
-            let args = Create::try_parse_from(words.chain(with_udp.then_some("--udp")))?.args;
-            let spec = Some(create::spec(args, |_| None)?);
+        for (suffix, port) in [("direct", direct_port), ("mesh", 8080)] {
+            let port_flag = format!("--port={port}");
+            let args = [binary, "responder", &port_flag, &exit, "--linger=0s"].into_iter();
+            let container = ContainerSpec {
+                image: "rootfs:/".to_owned(),
+                args: args.chain(with_udp.then_some("--udp")).map(str::to_owned).collect(),
+                env: vec![format!("SHOAL_TASK_NAME={}", self.name)],
+                user: "65534".to_owned(),
+                ..ContainerSpec::default()
+            };
+            let mut task = TaskSpec { container: Some(container), ..TaskSpec::default() };
+            task.placement
+                .get_or_insert_default()
+                .constraints
+                .push(format!("node.id=={}", node.id));
+            task.restart.get_or_insert_default().set_condition(RestartCondition::None);
+            let mut spec = ServiceSpec {
+                name: format!("{}-{suffix}", self.name),
+                labels: [(EXPIRES.to_owned(), expires.clone())].into(),
+                mode: ServiceMode::Replicated.into(),
+                replicas: 1,
+                ..ServiceSpec::default()
+            };
+            if suffix == "direct" {
+                task.networks
+                    .push(NetworkAttachmentConfig { target: "host".into(), ..<_>::default() });
+            } else {
+                let protocols =
+                    [Protocol::Tcp].into_iter().chain(with_udp.then_some(Protocol::Udp));
+                let published = |it: Protocol| PortConfig {
+                    protocol: it.into(),
+                    target_port: port.into(),
+                    ..<_>::default()
+                };
+                spec.endpoint.get_or_insert_default().ports.extend(protocols.map(published));
+            }
+            let spec = Some(ServiceSpec { task: Some(task.into()), ..spec });
             let created = control.create_service(CreateServiceRequest { spec }).await?;
             ids.push(created.into_inner().service.unwrap_or_default().id);
         }

@@ -30,9 +30,9 @@ pub use self::args::Args;
 use self::load::Load;
 use self::run::Run;
 use self::servers::Servers;
-use crate::listing::{Format, Output};
-use crate::say;
 use shoal_client::Client;
+use shoal_terminal::listing::{Format, Output};
+use shoal_terminal::say;
 
 /// Measures and prints. The temporary services are removed however it ends.
 ///

@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
+use shoal_terminal::listing::Listing;
 
 use super::figures::Figure;
 use super::run::{Path, Run};
-use crate::listing::Listing;
 
 static COLUMNS: LazyLock<Vec<(&str, &str)>> = LazyLock::new(|| {
     let last = [("UDP LOSS", "UDPLoss"), ("SPREAD", "Spread"), ("FORM", "Form"), ("XDP", "XDP")];
@@ -113,7 +113,7 @@ fn node(run: &Run, path: &Path, at: usize) -> Value {
 mod tests {
     use super::super::run::tests::run;
     use super::*;
-    use crate::listing::{Format, Output};
+    use shoal_terminal::listing::{Format, Output};
 
     #[test]
     fn a_ratio_is_that_of_the_medians_and_a_failed_measurement_has_no_figure() {

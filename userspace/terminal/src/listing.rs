@@ -82,6 +82,7 @@ impl Listing {
         Self { columns, optional_from: columns.len(), rows: Vec::new() }
     }
 
+    /// Leaves empty columns out of the table, from this one on.
     pub fn optional_from(self, optional_from: usize) -> Self {
         Self { optional_from, ..self }
     }

@@ -7,7 +7,11 @@ use shoal_api::escape::terminal;
 use shoal_api::{EncryptionPhase, WireguardInfo, WireguardPeer};
 use shoal_docker_model::human::rfc3339;
 
-pub(super) fn write(out: &mut String, info: &WireguardInfo) -> std::fmt::Result {
+/// Writes the section of `shoal info`.
+///
+/// # Errors
+/// None: writing to a string does not fail.
+pub fn write(out: &mut String, info: &WireguardInfo) -> std::fmt::Result {
     let WireguardInfo { device, implementation, port, generation, .. } = info;
     match info.phase() {
         EncryptionPhase::Off => writeln!(out, "Encryption: encrypted networks only")?,

@@ -98,7 +98,7 @@ impl Api {
                 .peers
                 .sort_by_cached_key(|it| (it.state().problem().is_none(), it.name.clone()));
             wireguard.peers.truncate(ROWS_MAX as usize);
-            crate::info::wireguard::document(&wireguard)
+            shoal_terminal::wireguard::document(&wireguard)
         });
         let document = json!({ "Count": all, "Findings": findings, "Encryption": encryption });
         Ok(kept.insert((Instant::now(), document)).1.clone())

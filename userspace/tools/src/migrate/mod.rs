@@ -27,25 +27,25 @@ mod service;
 mod stack;
 mod swarm;
 #[cfg(test)]
-pub mod tests;
+mod tests;
 
 use std::path::PathBuf;
 
 use anyhow::Result;
+use shoal_terminal::say;
 
 use self::notes::Notes;
 use self::swarm::Swarm;
-use crate::say;
 
 /// Flags and arguments of `shoal migrate`.
 #[derive(clap::Args)]
 pub struct Args {
     /// Docker Engine socket of a Swarm manager.
     #[arg(long, value_name = "PATH", default_value = "/var/run/docker.sock")]
-    docker_socket: PathBuf,
+    pub docker_socket: PathBuf,
     /// Output directory; it must not exist yet.
     #[arg(value_name = "DIRECTORY", default_value = "swarm")]
-    directory: PathBuf,
+    pub directory: PathBuf,
 }
 
 /// A file to write, by its path in the directory.

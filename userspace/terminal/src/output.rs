@@ -11,12 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::Value;
 use shoal_api::escape;
 
-/// Takes the place of the standard macro in this crate, so that no warning is left unescaped.
+/// Takes the place of the standard macro, so that no warning is left unescaped.
+#[macro_export]
 macro_rules! eprint {
     ($($argument:tt)*) => { std::eprint!("{}", $crate::output::lines(&format!($($argument)*))) };
 }
 
 /// As `eprint!` above.
+#[macro_export]
 macro_rules! eprintln {
     () => { std::eprintln!() };
     ($($argument:tt)*) => { std::eprintln!("{}", $crate::output::lines(&format!($($argument)*))) };
@@ -78,6 +80,9 @@ pub fn say(text: &str) {
 }
 
 /// Whether the user says yes. The prompt goes to stderr, so that stdout holds only the result.
+///
+/// # Errors
+/// Standard input cannot be read.
 pub fn confirm(warning: &str) -> std::io::Result<bool> {
     eprint!("{warning}\nAre you sure you want to continue? [y/N] ");
     let mut answer = String::new();

@@ -24,12 +24,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use shoal_api::SummaryRequest;
 use shoal_client::{Client, needs_upgrade};
+use shoal_terminal::{say, sentence};
 use tokio::net::TcpListener;
 
 use self::api::Api;
 use self::guard::Guard;
 use crate::http_server::{self, Authenticated};
-use crate::{say, sentence};
 
 /// Connections at a time; a browser opens six.
 const CLIENTS_MAX: usize = 256;

@@ -1,12 +1,12 @@
 //! The results of `shoal bench` for people: figures, verdicts, CPU time, nodes and notes.
 
 use shoal_api::escape;
+use shoal_terminal::listing::{Format, Output, table};
 
 use super::figures::{Figure, Verdict};
 use super::listing::listing;
 use super::load::Workload;
 use super::run::{Host, Path, Run};
-use crate::listing::{Format, Output, table};
 
 const UNKNOWN: &str = "unknown";
 

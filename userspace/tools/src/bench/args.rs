@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use shoal_api::Protocol;
 use shoal_docker_model::human::parse_duration;
-
-use crate::listing::Format;
+use shoal_terminal::listing::Format;
 
 /// Flags of `shoal bench`.
 #[derive(clap::Args)]

@@ -16,13 +16,13 @@ use ratatui::widgets::{self, Table, TableState};
 use ratatui::{Frame, Terminal};
 use shoal_api::{OverviewResponse, SortKey, escape};
 use shoal_client::Client;
+use shoal_terminal::sentence;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::state::State;
 use super::table::{self, List, Row};
-use crate::sentence;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 /// Rows that are fetched; a filter finds the others.

@@ -1,29 +1,20 @@
-//! `migrate` against a mock engine. A real shell runs the script, and the Compose reader judges the
-//! stack files.
+//! Runs `migrate` against a mock engine, and its script in a real shell. The command line's round
+//! trip includes this file too.
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Value, json};
+use serde_json::Value;
+use shoal_api::ServiceSpec;
 use shoal_api::escape::is_control;
-use shoal_api::{ContainerSpec, ServiceSpec, Task, template};
-use shoal_stack::{HostContext, NAMESPACE_LABEL, Project, Stack, Text};
+use shoal_stack::{HostContext, Project, Stack, Text};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
 
 use super::{Args, run};
-
-mod fidelity;
-mod layout;
-mod notes;
-mod output;
-mod script;
-mod text;
 
 /// Lists what it has created, and refuses to create that again. Records the arguments of other
 /// calls, and what it sees of the variable `EMPTY`. It knows no node, and fails for `FAIL`: a name,
@@ -41,34 +32,34 @@ while [ "$1" != -- ]; do shift; done
 
 /// One run of the script.
 #[derive(Debug)]
-struct Run {
-    succeeded: bool,
+pub struct Run {
+    pub succeeded: bool,
     /// Its standard error.
-    said: String,
+    pub said: String,
     /// The arguments of each call of `shoal` but those that list.
-    calls: Vec<Vec<String>>,
+    pub calls: Vec<Vec<String>>,
 }
 
 impl Run {
     /// The first operand of each call.
-    fn names(&self) -> Vec<&str> {
+    pub fn names(&self) -> Vec<&str> {
         let names = self.calls.iter().map(|call| call.iter().skip_while(|it| *it != "--").nth(1));
         names.map(|name| name.unwrap().as_str()).collect()
     }
 }
 
 /// A temporary directory, with the output of `migrate` in `out`.
-struct Moved(TempDir);
+pub struct Moved(pub TempDir);
 
 impl Moved {
     /// * `swarm` - the engine's lists, by the first component of their paths.
-    fn of(swarm: Value) -> Self {
+    pub fn of(swarm: Value) -> Self {
         let moved = Self(tempfile::tempdir().unwrap());
         moved.migrate(swarm).unwrap();
         moved
     }
 
-    fn migrate(&self, swarm: Value) -> anyhow::Result<()> {
+    pub fn migrate(&self, swarm: Value) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let sockets = tempfile::tempdir()?;
         let docker_socket = sockets.path().join("docker.sock");
@@ -78,21 +69,21 @@ impl Moved {
         })
     }
 
-    fn out(&self) -> PathBuf {
+    pub fn out(&self) -> PathBuf {
         self.0.path().join("out")
     }
 
-    fn script(&self) -> String {
+    pub fn script(&self) -> String {
         fs::read_to_string(self.out().join("commands.sh")).unwrap()
     }
 
-    fn notes(&self) -> Vec<String> {
+    pub fn notes(&self) -> Vec<String> {
         let script = self.script();
         script.lines().filter_map(|line| line.strip_prefix("# - ")).map(str::to_owned).collect()
     }
 
     /// Writes the files of the secrets, as the user would.
-    fn fetch_secrets(&self) {
+    pub fn fetch_secrets(&self) {
         let script = self.script();
         let needs = script.lines().filter_map(|line| line.strip_prefix("need ./secrets/"));
         for file in needs.filter_map(|rest| rest.split(' ').next()) {
@@ -101,7 +92,7 @@ impl Moved {
     }
 
     /// Runs the script on an empty cluster, and returns its calls of `shoal`.
-    fn calls(&self) -> Vec<Vec<String>> {
+    pub fn calls(&self) -> Vec<Vec<String>> {
         self.fetch_secrets();
         let run = self.run(&tempfile::tempdir().unwrap(), "");
         assert!(run.succeeded, "{run:?}\n{}", self.script());
@@ -110,7 +101,7 @@ impl Moved {
 
     /// * `cluster` - where `shoal` keeps what it has created.
     /// * `fail` - what `shoal` fails for.
-    fn run(&self, cluster: &TempDir, fail: &str) -> Run {
+    pub fn run(&self, cluster: &TempDir, fail: &str) -> Run {
         let bin = tempfile::tempdir().unwrap();
         fs::write(cluster.path().join("calls"), "").unwrap();
         // Not written by this process: another thread's child could inherit the descriptor, and
@@ -131,7 +122,7 @@ impl Moved {
     }
 
     /// The stacks that the script deploys.
-    fn stacks(&self) -> Vec<Stack> {
+    pub fn stacks(&self) -> Vec<Stack> {
         let out = self.out();
         let outside = HostContext {
             directory: &out,
@@ -151,15 +142,10 @@ impl Moved {
     }
 
     /// Their services, by name.
-    fn services(&self) -> BTreeMap<String, ServiceSpec> {
+    pub fn services(&self) -> BTreeMap<String, ServiceSpec> {
         let services = self.stacks().into_iter().flat_map(|stack| stack.services);
         services.map(|service| (service.spec.name.clone(), service.spec)).collect()
     }
-}
-
-/// The spec that `migrate` and a deployment make of the only service of a Swarm.
-pub fn migrated(swarm: Value) -> ServiceSpec {
-    Moved::of(swarm).services().into_values().next().unwrap()
 }
 
 async fn serve(listener: UnixListener, swarm: Value) {
@@ -175,38 +161,6 @@ async fn serve(listener: UnixListener, swarm: Value) {
     }
 }
 
-/// A service of a stack, or of none if that is empty. `task` adds to its task template.
-fn service(stack: &str, name: &str, mut task: Value) -> Value {
-    if task["ContainerSpec"]["Image"].is_null() {
-        task["ContainerSpec"]["Image"] = "web:1".into();
-    }
-    json!({ "ID": "id", "Spec": { "Name": name, "Labels": labels(stack), "TaskTemplate": task } })
-}
-
-fn labels(stack: &str) -> Value {
-    if stack.is_empty() { json!({}) } else { json!({ NAMESPACE_LABEL: stack }) }
-}
-
-/// Its name is its id, too.
-fn network(stack: &str, name: &str) -> Value {
-    json!({
-        "Id": name, "Name": name, "Scope": "swarm", "Driver": "overlay", "Labels": labels(stack),
-    })
-}
-
-fn container(spec: &ServiceSpec) -> &ContainerSpec {
-    spec.task.as_ref().unwrap().container.as_ref().unwrap()
-}
-
-fn assert_printable(text: &str) {
+pub fn assert_printable(text: &str) {
     assert!(!text.contains(|c| c != '\n' && is_control(c)), "{text:?}");
-}
-
-/// Paths of all that is below a directory.
-fn tree(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten();
-    entries
-        .map(|entry| entry.unwrap().path())
-        .flat_map(|it| [tree(&it), vec![it]].concat())
-        .collect()
 }

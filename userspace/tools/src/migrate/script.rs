@@ -4,12 +4,12 @@
 
 use serde_json::Value;
 use shoal_api::escape::{shell_word, terminal};
+use shoal_config::parse;
 
 use super::notes::Notes;
 use super::objects::Object;
 use super::stack::StackFile;
 use super::swarm::{Swarm, items, text};
-use crate::parse;
 
 /// What the script is called.
 pub const NAME: &str = "commands.sh";
