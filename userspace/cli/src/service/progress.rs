@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use shoal_api::{ServiceMode, TaskState, escape};
-use shoal_client::rollout::convergence::{Convergence, Place, PlaceState};
+use shoal_client::rollout::convergence::{Convergence, SlotId, SlotState};
 use shoal_terminal::listing::short;
 
 /// Docker shows no single tasks above this many.
-const PLACES_MAX: u64 = 20;
+const SLOTS_MAX: u64 = 20;
 
-/// Steps from new to running, by which a place's bar is filled; a job has one more.
+/// Steps from new to running, by which a slot's bar is filled; a job has one more.
 const STEPS: [TaskState; 9] = [
     TaskState::New,
     TaskState::Pending,
@@ -28,7 +28,7 @@ const STEPS: [TaskState; 9] = [
     TaskState::Complete,
 ];
 
-/// Characters of a place's bar.
+/// Characters of a slot's bar.
 const BAR: usize = 50;
 /// Errors may end with what to do, so that most are shown whole.
 const ERROR_LENGTH_MAX: usize = 240;
@@ -41,8 +41,8 @@ pub enum Progress {
     Lines {
         /// The last line of each kind, by its first word.
         told: BTreeMap<String, String>,
-        /// The last error of each place.
-        errs: BTreeMap<Place, String>,
+        /// The last error of each slot.
+        errs: BTreeMap<SlotId, String>,
     },
     /// A terminal that is drawn over.
     Bars {
@@ -50,8 +50,8 @@ pub enum Progress {
         bars: MultiProgress,
         /// The lines of the whole, by their first word.
         told: BTreeMap<String, ProgressBar>,
-        /// The bar of each place.
-        places: BTreeMap<Place, ProgressBar>,
+        /// The bar of each slot.
+        slots: BTreeMap<SlotId, ProgressBar>,
     },
 }
 
@@ -65,7 +65,7 @@ impl Progress {
             return Self::Lines { told: BTreeMap::new(), errs: BTreeMap::new() };
         }
         let (bars, told) = (MultiProgress::new(), BTreeMap::new());
-        Self::Bars { bars, told, places: BTreeMap::new() }
+        Self::Bars { bars, told, slots: BTreeMap::new() }
     }
 
     /// Shows how far the service is.
@@ -80,28 +80,28 @@ impl Progress {
         match self {
             Self::Quiet => {}
             Self::Lines { errs, .. } => {
-                for state in convergence.places.iter().filter(|state| !state.err.is_empty()) {
-                    if errs.get(&state.place) != Some(&state.err) {
-                        eprintln!("{}", place_line(state, convergence));
-                        errs.insert(state.place.clone(), state.err.clone());
+                for state in convergence.slots.iter().filter(|state| !state.err.is_empty()) {
+                    if errs.get(&state.slot) != Some(&state.err) {
+                        eprintln!("{}", slot_line(state, convergence));
+                        errs.insert(state.slot.clone(), state.err.clone());
                     }
                 }
             }
-            Self::Bars { bars, places, .. } => {
-                let many = convergence.wanted.is_some_and(|wanted| wanted > PLACES_MAX);
-                let shown = if many { &[][..] } else { &convergence.places };
-                places.retain(|place, bar| {
-                    let keep = shown.iter().any(|state| state.place == *place);
+            Self::Bars { bars, slots, .. } => {
+                let many = convergence.desired.is_some_and(|desired| desired > SLOTS_MAX);
+                let shown = if many { &[][..] } else { &convergence.slots };
+                slots.retain(|slot, bar| {
+                    let keep = shown.iter().any(|state| state.slot == *slot);
                     if !keep {
                         bar.finish_and_clear();
                     }
                     keep
                 });
                 for state in shown {
-                    let bar = places.entry(state.place.clone());
+                    let bar = slots.entry(state.slot.clone());
                     draw(
                         bar.or_insert_with(|| bars.add(text_line())),
-                        &place_bar(state, convergence),
+                        &slot_bar(state, convergence),
                     );
                 }
             }
@@ -147,8 +147,8 @@ impl Progress {
 
     /// Leaves what was drawn on the screen.
     pub fn stop(&mut self) {
-        if let Self::Bars { told, places, .. } = self {
-            told.values().chain(places.values()).for_each(ProgressBar::abandon);
+        if let Self::Bars { told, slots, .. } = self {
+            told.values().chain(slots.values()).for_each(ProgressBar::abandon);
         }
     }
 
@@ -160,7 +160,7 @@ impl Progress {
         }
     }
 
-    /// Tells a line in the place of the last one that began with the same words.
+    /// Tells a line instead of the last one that began with the same words.
     pub(super) fn tell(&mut self, line: &str) {
         let kind = line.split(':').next().unwrap_or_default().to_owned();
         match self {
@@ -179,7 +179,7 @@ impl Progress {
     }
 }
 
-/// A line that we draw ourselves: a place shows a bar or an error, as long as the terminal is wide.
+/// A line that we draw ourselves: a slot shows a bar or an error, as long as the terminal is wide.
 fn text_line() -> ProgressBar {
     let style = ProgressStyle::with_template("{msg}").expect("the template is a literal");
     ProgressBar::no_length().with_style(style)
@@ -194,17 +194,17 @@ fn draw(bar: &ProgressBar, line: &str) {
 }
 
 pub(super) fn overall(convergence: &Convergence) -> Vec<String> {
-    let Convergence { mode, done, wanted, active, at_once, behind, .. } = convergence;
-    let Some(wanted) = *wanted else {
+    let Convergence { mode, done, desired, active, at_once, behind, .. } = convergence;
+    let Some(desired) = *desired else {
         return vec![match mode.is_job() {
             true => "job progress: waiting for tasks".to_owned(),
             false => "overall progress: waiting for new tasks".to_owned(),
         }];
     };
     if mode.is_job() {
-        let mut lines = vec![format!("job progress: {done} out of {wanted} complete")];
+        let mut lines = vec![format!("job progress: {done} out of {desired} complete")];
         if *mode == ServiceMode::ReplicatedJob {
-            let most = wanted.saturating_sub(*done).min(*at_once);
+            let most = desired.saturating_sub(*done).min(*at_once);
             lines.push(format!("active tasks: {active} out of {most} tasks"));
         }
         return lines;
@@ -213,39 +213,39 @@ pub(super) fn overall(convergence: &Convergence) -> Vec<String> {
         true => "rolling back update: ",
         false => "",
     };
-    let line = format!("overall progress: {back}{done} out of {wanted} tasks");
+    let line = format!("overall progress: {back}{done} out of {desired} tasks");
     vec![match behind {
         0 => line,
-        _ if *done < wanted => line,
+        _ if *done < desired => line,
         1 => format!("{line}, waiting for 1 node to apply the routes"),
         _ => format!("{line}, waiting for {behind} nodes to apply the routes"),
     }]
 }
 
 /// `1/3`, or the short id of a node.
-fn label(place: &Place, convergence: &Convergence) -> String {
-    match place {
-        Place::Node(id) => short(id),
-        Place::Slot(slot) => {
+fn label(slot: &SlotId, convergence: &Convergence) -> String {
+    match slot {
+        SlotId::Node(id) => short(id),
+        SlotId::Slot(slot) => {
             // Slots of jobs are counted from 0.
             let number = if convergence.mode.is_job() { slot + 1 } else { *slot };
-            format!("{number}/{}", convergence.wanted.unwrap_or(0))
+            format!("{number}/{}", convergence.desired.unwrap_or(0))
         }
     }
 }
 
-fn place_line(state: &PlaceState, convergence: &Convergence) -> String {
+fn slot_line(state: &SlotState, convergence: &Convergence) -> String {
     let err = match state.err.replace('\n', " ") {
         err if err.is_empty() => String::new(),
         err if err.chars().count() <= ERROR_LENGTH_MAX => format!(" {err}"),
         err => format!(" {}…", err.chars().take(ERROR_LENGTH_MAX - 1).collect::<String>()),
     };
-    format!("{}: {}{err}", label(&state.place, convergence), state.state.word())
+    format!("{}: {}{err}", label(&state.slot, convergence), state.state.word())
 }
 
 /// The line with a bar, where there is no error to show.
-fn place_bar(state: &PlaceState, convergence: &Convergence) -> String {
-    let line = place_line(state, convergence);
+fn slot_bar(state: &SlotState, convergence: &Convergence) -> String {
+    let line = slot_line(state, convergence);
     if !state.err.is_empty() {
         return line;
     }
@@ -261,12 +261,12 @@ mod tests {
 
     use super::*;
 
-    fn of(mode: ServiceMode, done: u64, wanted: Option<u64>) -> Convergence {
-        Convergence { mode, done, wanted, ..Convergence::default() }
+    fn of(mode: ServiceMode, done: u64, desired: Option<u64>) -> Convergence {
+        Convergence { mode, done, desired, ..Convergence::default() }
     }
 
-    fn at(place: Place, state: TaskState, err: &str) -> PlaceState {
-        PlaceState { place, state, err: err.into() }
+    fn at(slot: SlotId, state: TaskState, err: &str) -> SlotState {
+        SlotState { slot, state, err: err.into() }
     }
 
     #[test]
@@ -293,8 +293,8 @@ mod tests {
             Convergence { active: 1, at_once: 2, ..of(ServiceMode::ReplicatedJob, 4, Some(5)) };
         let expected = ["job progress: 4 out of 5 complete", "active tasks: 1 out of 1 tasks"];
         assert_eq!(overall(&job), expected);
-        let first = at(Place::Slot(0), TaskState::Running, "");
-        assert_eq!(place_line(&first, &job), "1/5: running");
+        let first = at(SlotId::Slot(0), TaskState::Running, "");
+        assert_eq!(slot_line(&first, &job), "1/5: running");
         let global = of(ServiceMode::GlobalJob, 1, Some(2));
         assert_eq!(overall(&global), ["job progress: 1 out of 2 complete"]);
         let none = of(ServiceMode::GlobalJob, 0, None);
@@ -304,19 +304,19 @@ mod tests {
     #[test]
     fn a_place_is_named_and_shows_its_error() {
         let replicated = of(ServiceMode::Replicated, 0, Some(3));
-        let state = at(Place::Slot(1), TaskState::Pending, "no suitable\nnode");
-        assert_eq!(place_line(&state, &replicated), "1/3: pending no suitable node");
-        assert_eq!(place_bar(&state, &replicated), "1/3: pending no suitable node");
-        let long = at(Place::Slot(1), TaskState::Failed, &"x".repeat(300));
-        assert_eq!(place_line(&long, &replicated), format!("1/3: failed {}…", "x".repeat(239)));
-        let node = at(Place::Node("abcdefghijklmnop".into()), TaskState::Running, "");
+        let state = at(SlotId::Slot(1), TaskState::Pending, "no suitable\nnode");
+        assert_eq!(slot_line(&state, &replicated), "1/3: pending no suitable node");
+        assert_eq!(slot_bar(&state, &replicated), "1/3: pending no suitable node");
+        let long = at(SlotId::Slot(1), TaskState::Failed, &"x".repeat(300));
+        assert_eq!(slot_line(&long, &replicated), format!("1/3: failed {}…", "x".repeat(239)));
+        let node = at(SlotId::Node("abcdefghijklmnop".into()), TaskState::Running, "");
         let global = of(ServiceMode::Global, 0, Some(3));
-        assert_eq!(place_line(&node, &global), "abcdefghijkl: running");
+        assert_eq!(slot_line(&node, &global), "abcdefghijkl: running");
     }
 
     #[test]
     fn a_bar_fills_from_new_to_running() {
-        let bar = |mode, state| place_bar(&at(Place::Slot(2), state, ""), &of(mode, 0, Some(3)));
+        let bar = |mode, state| slot_bar(&at(SlotId::Slot(2), state, ""), &of(mode, 0, Some(3)));
         let replicated = |state| bar(ServiceMode::Replicated, state);
         assert_eq!(replicated(TaskState::New), format!("2/3: new           [>{}]", " ".repeat(49)));
         let full = format!("2/3: running       [{}>]", "=".repeat(49));

@@ -19,9 +19,9 @@ use shoal_client::preflight::{self, Warning};
 use shoal_client::rollout::Awaited;
 use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
 use shoal_client::stack::carry_over::{carry_over, keep_addresses};
-use shoal_client::stack::obstacles;
+use shoal_client::stack::checks;
+use shoal_client::stack::current::CurrentState;
 use shoal_client::stack::plan::{FileStep, Plan, ServiceStep};
-use shoal_client::stack::present::Present;
 use shoal_stack::{IMAGE_LABEL, Stack};
 use shoal_terminal::listing::table;
 
@@ -78,18 +78,18 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     for note in &stack.notes {
         eprintln!("{note}");
     }
-    let mut present = Present::read(client).await?;
+    let mut present = CurrentState::read(client).await?;
     present.compare(client, &args.stack, &stack).await?;
     images(client, &mut stack, &present, &args).await?;
-    obstacles::ports(&stack, &present, args.prune.then_some(&*args.stack))?;
+    checks::ports(&stack, &present, args.prune.then_some(&*args.stack))?;
     if !args.prune {
-        obstacles::renamed(&args.stack, &stack, &present)?;
+        checks::renamed(&args.stack, &stack, &present)?;
     }
-    let templates = obstacles::templates(&stack);
+    let templates = checks::templates(&stack);
     let mut warnings = templates.clone();
     // A deployment reports pending tasks itself.
     if args.dry_run {
-        warnings.extend(obstacles::placements(&stack, &client.nodes().await?));
+        warnings.extend(checks::placements(&stack, &client.nodes().await?));
     }
     let positions = stack.positions.clone();
     let plan = Plan::new(&args.stack, stack, &present, args.prune, rand::random)?;
@@ -155,7 +155,7 @@ fn show(plan: &Plan) -> String {
 }
 
 /// On stderr, since scripts read the table.
-async fn show_details(client: &Client, plan: &Plan, present: &Present) -> Result<()> {
+async fn show_details(client: &Client, plan: &Plan, present: &CurrentState) -> Result<()> {
     let (_, statuses) = client.services_with_status().await?;
     for step in plan.services.iter().filter(|step| step.is_due()) {
         let Some(Service { id, spec: Some(old), .. }) = &step.present else { continue };
@@ -167,7 +167,12 @@ async fn show_details(client: &Client, plan: &Plan, present: &Present) -> Result
 }
 
 /// Gives images their digests, and those that need not be asked for the ones that they have.
-async fn images(client: &Client, stack: &mut Stack, present: &Present, args: &Args) -> Result<()> {
+async fn images(
+    client: &Client,
+    stack: &mut Stack,
+    present: &CurrentState,
+    args: &Args,
+) -> Result<()> {
     let mut known: BTreeMap<String, (String, Vec<Platform>)> = BTreeMap::new();
     for service in &mut stack.services {
         let spec = &mut service.spec;
@@ -317,7 +322,7 @@ async fn sweep(
     args: &Args,
     names: &BTreeMap<FileKind, BTreeMap<String, String>>,
 ) -> Result<()> {
-    let present = Present::read(client).await?;
+    let present = CurrentState::read(client).await?;
     let mut control = client.control().await?;
     let none = BTreeMap::new();
     for kind in [FileKind::Secret, FileKind::Config] {

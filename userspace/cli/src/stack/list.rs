@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
 use shoal_client::Client;
-use shoal_client::stack::present::is_of;
+use shoal_client::stack::current::is_of;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::natural;
 use shoal_stack::NAMESPACE_LABEL;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use shoal_api::{FileKind, RemoveConfigRequest, RemoveSecretRequest, RemoveServiceRequest};
 use shoal_client::Client;
-use shoal_client::stack::present::{Present, is_of};
+use shoal_client::stack::current::{CurrentState, is_of};
 
 use super::load;
 use crate::network::rm;
@@ -44,7 +44,7 @@ async fn remove(
     detach: bool,
     failed: &mut Vec<String>,
 ) -> Result<()> {
-    let present = Present::read(client).await?;
+    let present = CurrentState::read(client).await?;
     let mut control = client.control().await?;
     let mut found = false;
     let mut note = |what: &str, name: &str, outcome: Result<()>| {

@@ -10,7 +10,7 @@ use shoal_api::volume_use::VIEW_TIMEOUT;
 use shoal_api::{ExportVolumeRequest, VolumePiece, VolumeState};
 use shoal_client::Client;
 use shoal_client::node::NodeRuntime;
-use shoal_client::volume::transfer::{Pieces, download, reference, upload};
+use shoal_client::volume::transfer::{Chunks, download, reference, upload};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -77,23 +77,23 @@ pub async fn export(client: &Client, args: ExportArgs) -> Result<()> {
     let node = holder(&inventory, name)?.with_context(|| format!("get {name}: no such volume"))?;
     let volume = Some(reference(name, inventory.services()));
     let request = ExportVolumeRequest { volume, force: args.force, outdated: args.outdated };
-    let pieces = download(node, request).await?;
-    let pieces = if args.quiet { pieces } else { with_progress(pieces) };
-    let Some(path) = output else { return write(pieces, io::stdout()).await };
+    let chunks = download(node, request).await?;
+    let chunks = if args.quiet { chunks } else { with_progress(chunks) };
+    let Some(path) = output else { return write(chunks, io::stdout()).await };
     let mut partial = Partial::new(&path)?;
-    partial.write_all(pieces.map_ok(|piece| piece.data)).await?;
+    partial.write_all(chunks.map_ok(|piece| piece.data)).await?;
     partial.finish(true)
 }
 
 /// Creates or fills a volume from an archive.
 pub async fn import(client: &Client, args: ImportArgs) -> Result<()> {
-    let (name, pieces) = (&args.volume, read(args.file.as_deref().filter(|path| *path != "-"))?);
+    let (name, chunks) = (&args.volume, read(args.file.as_deref().filter(|path| *path != "-"))?);
     let inventory = Scope { node: args.node.into_iter().collect() }.list(client, false).await?;
     let node = holder(&inventory, name)?.unwrap_or(&inventory.default_node);
     let mut volume = reference(name, inventory.services());
     volume.native = args.native.then_some(true).or(volume.native);
-    let pieces = if args.quiet { pieces } else { with_progress(pieces) };
-    upload(node, volume, args.replace, pieces).await?;
+    let chunks = if args.quiet { chunks } else { with_progress(chunks) };
+    upload(node, volume, args.replace, chunks).await?;
     say(&format!("Imported {name} on {}\n", node.name));
     if inventory.on_manager {
         // Older managers have no record, and without quorum the node's report has to do.
@@ -118,15 +118,15 @@ fn holder<'a>(inventory: &'a Inventory<'_>, name: &str) -> Result<Option<&'a Nod
     Ok(found.pop().map(|(node, _)| node))
 }
 
-async fn write(mut pieces: Pieces, mut output: impl Write) -> Result<()> {
-    while let Some(piece) = pieces.try_next().await? {
+async fn write(mut chunks: Chunks, mut output: impl Write) -> Result<()> {
+    while let Some(piece) = chunks.try_next().await? {
         output.write_all(&piece.data).context("write the archive")?;
     }
     output.flush().context("write the archive")
 }
 
 /// Reads a file, or else standard input.
-fn read(path: Option<&Path>) -> Result<Pieces> {
+fn read(path: Option<&Path>) -> Result<Chunks> {
     let (total_bytes, mut input): (_, Box<dyn Read + Send>) = match path {
         Some(path) => {
             let file = File::open(path).with_context(|| format!("open {}", path.display()))?;
@@ -137,7 +137,7 @@ fn read(path: Option<&Path>) -> Result<Pieces> {
         }
         None => (0, Box::new(io::stdin())),
     };
-    let (sender, pieces) = tokio::sync::mpsc::channel(1);
+    let (sender, chunks) = tokio::sync::mpsc::channel(1);
     // Not a thread of the runtime, whose end would wait for a silent pipe.
     std::thread::spawn(move || {
         loop {
@@ -150,5 +150,5 @@ fn read(path: Option<&Path>) -> Result<Pieces> {
             }
         }
     });
-    Ok(ReceiverStream::new(pieces).boxed())
+    Ok(ReceiverStream::new(chunks).boxed())
 }

@@ -10,7 +10,7 @@ use shoal_client::node::NodeRuntime;
 use shoal_client::rollout::Awaited;
 use shoal_client::volume::locations;
 use shoal_client::volume::moving::Move;
-use shoal_client::volume::transfer::Pieces;
+use shoal_client::volume::transfer::Chunks;
 use shoal_docker_model::resolve::resolve;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -72,7 +72,7 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     };
     let quiet = args.wait.quiet;
     let progress: fn(&str) = if quiet { |_| {} } else { |line| eprintln!("{line}") };
-    let meter: fn(Pieces) -> Pieces = if quiet { |pieces| pieces } else { with_progress };
+    let meter: fn(Chunks) -> Chunks = if quiet { |chunks| chunks } else { with_progress };
     let (volume, force) = (&*args.volume, args.force);
     let moving = Move { client, volume, from, to, existing, force, progress, meter };
     let planned = plan(&moving, args.wait.begin()).await?;

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use shoal_api::VolumePiece;
-use shoal_client::volume::transfer::Pieces;
+use shoal_client::volume::transfer::Chunks;
 use shoal_docker_model::human::size;
 
 /// Between two lines of progress where stderr is no terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows how much of an archive has passed.
-pub fn with_progress(pieces: Pieces) -> Pieces {
+pub fn with_progress(chunks: Chunks) -> Chunks {
     let style = ProgressStyle::with_template("{msg}, {decimal_bytes_per_sec}");
     let bar = ProgressBar::no_length().with_style(style.expect("the template is well formed"));
     let bar = bar.with_finish(ProgressFinish::AndClear);
@@ -31,5 +31,5 @@ pub fn with_progress(pieces: Pieces) -> Pieces {
         }
         bar.set_message(text);
     };
-    pieces.inspect_ok(show).boxed()
+    chunks.inspect_ok(show).boxed()
 }

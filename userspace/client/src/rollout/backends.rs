@@ -26,7 +26,7 @@ pub async fn wait_for_backends(
         return Ok(());
     };
     let specs = |of: &ServiceSpec| Vec::from_iter(of.backends().iter().map(|it| of.forwarder(it)));
-    let wanted = Vec::from_iter(spec.backends().iter().map(|it| service.forwarder(it)));
+    let desired = Vec::from_iter(spec.backends().iter().map(|it| service.forwarder(it)));
     let (began, mut interval) = (Instant::now(), PollInterval::default());
     let (tasks, nodes) = loop {
         interval.tick().await;
@@ -34,10 +34,10 @@ pub async fn wait_for_backends(
             Err(error) if is_transient(&error) && began.elapsed() < STUCK_TIMEOUT => continue,
             result => result?,
         };
-        tasks.retain(|task| task.spec.as_deref().is_some_and(|it| wanted.contains(it)));
+        tasks.retain(|task| task.spec.as_deref().is_some_and(|it| desired.contains(it)));
         let covered: BTreeSet<_> = tasks.iter().map(Task::external_backend).collect();
         let limit = if covered.is_empty() { NO_NODE_TIMEOUT } else { STUCK_TIMEOUT };
-        if covered.len() == wanted.len() && tasks.iter().all(Task::is_up)
+        if covered.len() == desired.len() && tasks.iter().all(Task::is_up)
             || began.elapsed() >= limit
         {
             break (tasks, nodes);
@@ -45,7 +45,7 @@ pub async fn wait_for_backends(
     };
     warn(spec.backends().iter().filter_map(|it| problem(&it.address, &tasks, &nodes)).collect());
     let name = service.name();
-    if service.previous_spec.is_none() && wanted.iter().any(|it| it.readiness.is_none()) {
+    if service.previous_spec.is_none() && desired.iter().any(|it| it.readiness.is_none()) {
         warn(vec![format!(
             "service {name} publishes no TCP port, so its backends are not checked: \
                  add --ready tcp:PORT"
@@ -54,14 +54,14 @@ pub async fn wait_for_backends(
     ensure!(
         tasks.iter().any(|it| is_ready(it) && !it.drained)
             || spec.backends().iter().all(|it| it.weight == 0)
-            || service.previous_spec.as_ref().map(specs) == Some(wanted),
+            || service.previous_spec.as_ref().map(specs) == Some(desired),
         "service {name}: no external backend is ready\n`shoal service ps {name}` shows more; the \
          service was not removed"
     );
     unconfirmed(client, &nodes).await.map(drop)
 }
 
-/// The service's wanted forwarders on ready nodes, and those nodes.
+/// The service's desired forwarders on ready nodes, and those nodes.
 async fn forwarders(client: &Client, service: &Service) -> anyhow::Result<(Vec<Task>, Vec<Node>)> {
     let mut tasks = client.tasks_and_forwarders(&[&service.id], &[]).await?;
     let mut nodes = client.nodes().await?;

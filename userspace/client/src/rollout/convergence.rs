@@ -18,29 +18,29 @@ use super::unschedulable;
 
 /// What a task and its replacement have in common.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Place {
+pub enum SlotId {
     /// Replica number.
     Slot(u64),
     /// Node id, where there is a task for each node.
     Node(String),
 }
 
-/// One place, as the progress shows it.
+/// One slot, as the progress shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PlaceState {
-    /// Which one.
-    pub place: Place,
+pub struct SlotState {
+    /// The slot.
+    pub slot: SlotId,
     /// Where its newest task is.
     pub state: TaskState,
     /// Why it waits or why the one before it ended; empty when all is well.
     pub err: String,
 }
 
-/// What the managers answered, together.
+/// The managers' responses, taken together.
 pub struct Snapshot<'a> {
     /// The service as it is now.
     pub service: &'a Service,
-    /// All tasks of it.
+    /// All of its tasks.
     pub tasks: &'a [Task],
     /// All nodes.
     pub nodes: &'a [Node],
@@ -53,37 +53,37 @@ pub struct Snapshot<'a> {
 pub struct Convergence {
     /// How its tasks are counted.
     pub mode: ServiceMode,
-    /// Tasks that run; of a job, places that are done.
+    /// Tasks that run; of a job, slots that are done.
     pub done: u64,
     /// Tasks that the spec wants; `None` while nobody knows how many nodes that means.
-    pub wanted: Option<u64>,
-    /// Places whose task has run to its end without an error.
+    pub desired: Option<u64>,
+    /// Slots whose task has run to its end without an error.
     pub completed: u64,
-    /// Of a job: tasks that have not ended.
+    /// A job's tasks that have not ended.
     pub active: u64,
-    /// Of a job: tasks that may be active at a time.
+    /// How many of a job's tasks may be active at a time.
     pub at_once: u64,
-    /// Each place that the spec wants.
-    pub places: Vec<PlaceState>,
+    /// Each slot that the spec wants.
+    pub slots: Vec<SlotState>,
     /// Ready nodes whose kernel does not hold the newest tasks yet.
     pub behind: usize,
-    /// Why tasks of a place end, where the last ones all ended alike.
+    /// Why tasks of a slot end, where the last ones all ended alike.
     pub failing: Option<String>,
-    /// Why nodes refuse a place's tasks again and again. Others are tried after five times.
+    /// Why nodes refuse a slot's tasks again and again. Others are tried after five times.
     pub refusing: Option<String>,
-    /// Why a place has no task that is on its way to run: no node fits, or none is to come.
+    /// Why a slot has no task that is on its way to run: no node fits, or none is to come.
     pub stuck: Option<String>,
     /// The scheduler's typed form of that reason, if no node fits.
     pub unschedulable: Option<Unschedulable>,
     /// The error of a task that runs, but on a port that no client reaches.
     pub wrong_port: Option<String>,
-    /// Why a global service has no place at all.
+    /// Why a global service has no slot at all.
     pub nowhere: Option<String>,
     /// What the orchestrator says of the update, and why.
     pub update: (UpdateState, String),
     /// The unavailable members that the update waits for, and how the wait ends.
     pub member_wait: Option<String>,
-    /// Of the spec that the service has now.
+    /// The version of the service's current spec.
     pub spec_version: u64,
     /// How long tasks are to be watched for failure.
     pub monitor: Duration,
@@ -94,10 +94,10 @@ pub struct Convergence {
 impl Convergence {
     /// Tasks run and every ready node knows; a job has ended.
     pub fn converged(&self) -> bool {
-        self.wanted == Some(self.done) && (self.mode.is_job() || self.behind == 0)
+        self.desired == Some(self.done) && (self.mode.is_job() || self.behind == 0)
     }
 
-    /// As it is for whoever waits for its tasks to end, and not to run.
+    /// Counts completed tasks instead of running ones.
     pub fn until_complete(self) -> Self {
         if self.mode.is_job() {
             return self;
@@ -121,7 +121,7 @@ impl Convergence {
         let known = [&self.member_wait, &self.failing, &self.refusing, &self.stuck, &self.nowhere]
             .into_iter()
             .flatten();
-        let told = self.places.iter().map(|place| &place.err).filter(|err| !err.is_empty());
+        let told = self.slots.iter().map(|slot| &slot.err).filter(|err| !err.is_empty());
         known.chain(told).next().map(String::as_str)
     }
 
@@ -134,8 +134,8 @@ impl Convergence {
 
     /// The error of a task that runs.
     pub fn lack(&self) -> Option<&str> {
-        let running = self.places.iter().filter(|place| place.state == TaskState::Running);
-        running.map(|place| place.err.as_str()).find(|err| !err.is_empty())
+        let running = self.slots.iter().filter(|slot| slot.state == TaskState::Running);
+        running.map(|slot| slot.err.as_str()).find(|err| !err.is_empty())
     }
 
     /// Whether tasks go back, or went back, to the spec before.
@@ -157,8 +157,8 @@ pub fn runs(task: &Task) -> bool {
 /// So many tasks that end alike tell that the next one will, too.
 const ALIKE: usize = 3;
 
-/// Tasks of each place, the newest first.
-type ByPlace<'a> = BTreeMap<Place, Vec<&'a Task>>;
+/// Tasks of each slot, the newest first.
+type BySlot<'a> = BTreeMap<SlotId, Vec<&'a Task>>;
 
 /// Evaluates one snapshot.
 pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
@@ -171,10 +171,10 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
         .collect();
     let silent = nodes.iter().filter(|node| node.silent_since().is_some());
     let silent: BTreeSet<&str> = silent.map(|node| node.id.as_str()).collect();
-    let mut places = ByPlace::new();
+    let mut slots = BySlot::new();
     for task in tasks.iter().filter(|task| task.service_id == service.id) {
         let is_lost = down.contains(&*task.node_id) || silent.contains(&*task.node_id);
-        // A place on a lost node is none, and what an earlier run of a job did does not count. Nor
+        // A slot on a lost node is none, and what an earlier run of a job did does not count. Nor
         // does a slot that a user has stopped.
         if (mode.is_global() && is_lost)
             || (mode.is_job() && task.job_iteration != iteration)
@@ -182,39 +182,39 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
         {
             continue;
         }
-        places.entry(place(mode, task)).or_default().push(task);
+        slots.entry(slot(mode, task)).or_default().push(task);
     }
-    for tasks in places.values_mut() {
+    for tasks in slots.values_mut() {
         tasks.sort_by_key(|task| std::cmp::Reverse((created_at(task), task.version())));
     }
-    let counted = with_canaries(service, &places, count(service, &places, &down));
+    let counted = with_canaries(service, &slots, count(service, &slots, &down));
     let spec = service.spec.clone().unwrap_or_default();
     let status = service.update_status.clone().unwrap_or_default();
-    let stuck = places
+    let stuck = slots
         .values()
-        .filter(|_| !is_updating(service) || !places.values().flatten().any(|it| stops(it)))
+        .filter(|_| !is_updating(service) || !slots.values().flatten().any(|it| stops(it)))
         .find_map(|tasks| stuck(service, tasks).filter(|task| !err(task).is_empty()));
     let mut convergence = Convergence {
         mode,
-        completed: places.values().filter(|tasks| has_completed(service, tasks)).count() as u64,
+        completed: slots.values().filter(|tasks| has_completed(service, tasks)).count() as u64,
         behind: behind(snapshot),
-        failing: places
+        failing: slots
             .values()
             .find_map(|tasks| alike(service, tasks, false))
-            .or_else(|| refused(snapshot, &places)),
-        refusing: places.values().find_map(|tasks| alike(service, tasks, true)),
+            .or_else(|| refused(snapshot, &slots)),
+        refusing: slots.values().find_map(|tasks| alike(service, tasks, true)),
         stuck: stuck.map(|task| err(task).to_owned()),
         unschedulable: stuck.and_then(Task::unschedulable).cloned(),
         nowhere: counted
-            .wanted
+            .desired
             .is_none()
             .then(|| unschedulable::no_suitable_node(service, nodes))
             .flatten(),
-        wrong_port: places.values().find_map(|tasks| {
+        wrong_port: slots.values().find_map(|tasks| {
             let status = tasks[0].status.as_ref().filter(|_| runs(tasks[0]))?;
             (status.reason() == shoal_api::ErrorReason::WrongTargetPort).then(|| status.err.clone())
         }),
-        places: shown(mode, &places),
+        slots: shown(mode, &slots),
         spec_version: service.spec_version,
         update: (status.state(), status.message),
         member_wait: service.member_wait(),
@@ -226,8 +226,8 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
     convergence
 }
 
-fn place(mode: ServiceMode, task: &Task) -> Place {
-    if mode.is_global() { Place::Node(task.node_id.clone()) } else { Place::Slot(task.slot) }
+fn slot(mode: ServiceMode, task: &Task) -> SlotId {
+    if mode.is_global() { SlotId::Node(task.node_id.clone()) } else { SlotId::Slot(task.slot) }
 }
 
 fn is_updating(service: &Service) -> bool {
@@ -236,7 +236,7 @@ fn is_updating(service: &Service) -> bool {
         && service.stable_version().is_none()
 }
 
-/// Places that are going away, as after scaling down, are not shown and not waited for.
+/// Slots that are going away, as after scaling down, are not shown and not waited for.
 fn is_live(tasks: &[&Task]) -> bool {
     tasks.iter().any(|task| task.desired_state() <= TaskState::Running)
 }
@@ -245,31 +245,30 @@ fn is_done(task: &Task) -> bool {
     task.state() == TaskState::Complete
 }
 
-/// Whether what a place is to run now has ended well once, though it may have been started again.
+/// Whether what a slot is to run now has ended well once, though it may have been started again.
 fn has_completed(service: &Service, tasks: &[&Task]) -> bool {
     let version = if is_updating(service) { service.spec_version } else { tasks[0].spec_version };
     tasks.iter().any(|task| is_done(task) && task.spec_version == version)
 }
 
 /// How many tasks there are of those that there should be.
-fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Convergence {
+fn count(service: &Service, slots: &BySlot<'_>, down: &BTreeSet<&str>) -> Convergence {
     let spec = service.spec.clone().unwrap_or_default();
     let mode = service.mode();
-    let number = |test: &dyn Fn(&[&Task]) -> bool| {
-        places.values().filter(|tasks| test(tasks)).count() as u64
-    };
+    let number =
+        |test: &dyn Fn(&[&Task]) -> bool| slots.values().filter(|tasks| test(tasks)).count() as u64;
     let any = |tasks: &[&Task], test: &dyn Fn(&Task) -> bool| tasks.iter().any(|task| test(task));
     if mode.is_job() {
         let done = number(&|tasks| any(tasks, &is_done));
         let active = number(&|tasks| {
             !any(tasks, &is_done) && any(tasks, &|task| !task.state().is_terminal())
         });
-        let all = places.len() as u64;
-        let (wanted, at_once) = match mode {
+        let all = slots.len() as u64;
+        let (desired, at_once) = match mode {
             ServiceMode::GlobalJob => ((all != 0).then_some(all), all),
             _ => (Some(spec.replicas), spec.tasks_at_once()),
         };
-        return Convergence { done, wanted, active, at_once, ..Convergence::default() };
+        return Convergence { done, desired, active, at_once, ..Convergence::default() };
     }
     // Tasks of an older version that stand for the spec as it is, as after a rollback to theirs,
     // stay as they are: when the orchestrator has ended its update, no other is to come.
@@ -283,7 +282,7 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Conv
     let restarts = service.restart_policy().condition() == RestartCondition::Any;
     let is_final = |task: &Task| !restarts && task.spec_version == service.spec_version;
     let is_over = |tasks: &[&Task]| is_final(tasks[0]) && is_done(tasks[0]);
-    // A successor that waits is told by its place, and not by its spec: that may be the same.
+    // A successor that waits is told by its slot, and not by its spec: that may be the same.
     let is_replaced = |tasks: &[&Task]| !replaces || newest(tasks).is_none_or(runs);
     let running = number(&|tasks| any(tasks, &current) && is_replaced(tasks) || is_over(tasks));
     let live = number(&is_live);
@@ -291,36 +290,36 @@ fn count(service: &Service, places: &ByPlace<'_>, down: &BTreeSet<&str>) -> Conv
         let has_failed =
             |tasks: &[&Task]| is_final(tasks[0]) && tasks[0].state() == TaskState::Failed;
         let all = number(&|tasks| is_live(tasks) || is_over(tasks) || has_failed(tasks));
-        let wanted = (all != 0).then_some(all);
-        return Convergence { done: running, wanted, at_once: u64::MAX, ..Convergence::default() };
+        let desired = (all != 0).then_some(all);
+        return Convergence { done: running, desired, at_once: u64::MAX, ..Convergence::default() };
     }
-    let wanted = spec.replicas.saturating_sub(service.stopped_slots.len() as u64);
-    // More than wanted is not there yet either.
-    let done = if live > wanted { running.min(wanted.saturating_sub(1)) } else { running };
-    Convergence { done, wanted: Some(wanted), at_once: u64::MAX, ..Convergence::default() }
+    let desired = spec.replicas.saturating_sub(service.stopped_slots.len() as u64);
+    // More than desired is not there yet either.
+    let done = if live > desired { running.min(desired.saturating_sub(1)) } else { running };
+    Convergence { done, desired: Some(desired), at_once: u64::MAX, ..Convergence::default() }
 }
 
 /// Canaries count on top of the other tasks.
-fn with_canaries(service: &Service, places: &ByPlace<'_>, counted: Convergence) -> Convergence {
-    let Some(tasks) = counted.wanted.filter(|_| service.stable_version().is_some()) else {
+fn with_canaries(service: &Service, slots: &BySlot<'_>, counted: Convergence) -> Convergence {
+    let Some(tasks) = counted.desired.filter(|_| service.stable_version().is_some()) else {
         return counted;
     };
     let (policy, name) = (service.balancing(), service.name());
-    let wanted = policy.canaries(tasks);
+    let desired = policy.canaries(tasks);
     let is_up = |task: &&&Task| runs(task) && task.spec_version == service.spec_version;
-    let running = places.values().flatten().filter(is_up).count() as u64;
+    let running = slots.values().flatten().filter(is_up).count() as u64;
     let next = format!(
         "with a canary on {} of new connections: continue with `shoal service promote {name}` or \
          `shoal service rollback {name}`",
         percent(policy.canary)
     );
-    let done = counted.done + running.min(wanted);
-    Convergence { done, wanted: Some(tasks + wanted), canary: Some(next), ..counted }
+    let done = counted.done + running.min(desired);
+    Convergence { done, desired: Some(tasks + desired), canary: Some(next), ..counted }
 }
 
-fn shown(mode: ServiceMode, places: &ByPlace<'_>) -> Vec<PlaceState> {
-    let wanted = |tasks: &[&Task]| mode.is_job() || is_live(tasks);
-    let state = |(place, tasks): (&Place, &Vec<&Task>)| {
+fn shown(mode: ServiceMode, slots: &BySlot<'_>) -> Vec<SlotState> {
+    let desired = |tasks: &[&Task]| mode.is_job() || is_live(tasks);
+    let state = |(slot, tasks): (&SlotId, &Vec<&Task>)| {
         let done = tasks.iter().find(|task| mode.is_job() && is_done(task));
         let newest = done.unwrap_or(&tasks[0]);
         let errs = tasks.iter().filter_map(|task| task.status.as_ref()).map(|status| &status.err);
@@ -330,9 +329,9 @@ fn shown(mode: ServiceMode, places: &ByPlace<'_>) -> Vec<PlaceState> {
             TaskState::Running => err(newest).to_owned(),
             _ => errs.into_iter().find(|err| !err.is_empty()).cloned().unwrap_or_default(),
         };
-        PlaceState { place: place.clone(), state: newest.state(), err }
+        SlotState { slot: slot.clone(), state: newest.state(), err }
     };
-    places.iter().filter(|(_, tasks)| wanted(tasks)).map(state).collect()
+    slots.iter().filter(|(_, tasks)| desired(tasks)).map(state).collect()
 }
 
 /// Ready nodes whose kernel does not hold what concerns them of the service's newest change.
@@ -354,7 +353,7 @@ fn behind(snapshot: &Snapshot<'_>) -> usize {
     ready.filter(|node| !done(node)).count()
 }
 
-/// Why the last tasks of a place ended, if all of them did for one reason.
+/// Why the last tasks of a slot ended, if all of them did for one reason.
 ///
 /// * `refused` - looks at those that a node could not prepare, and else at those that ran.
 fn alike(service: &Service, tasks: &[&Task], refused: bool) -> Option<String> {
@@ -373,9 +372,9 @@ fn alike(service: &Service, tasks: &[&Task], refused: bool) -> Option<String> {
 }
 
 /// Why no node can even prepare a task, where all have tried.
-fn refused(snapshot: &Snapshot<'_>, places: &ByPlace<'_>) -> Option<String> {
+fn refused(snapshot: &Snapshot<'_>, slots: &BySlot<'_>) -> Option<String> {
     let current = |task: &&&Task| task.spec_version == snapshot.service.spec_version;
-    let tasks: Vec<&Task> = places.values().flatten().filter(current).copied().collect();
+    let tasks: Vec<&Task> = slots.values().flatten().filter(current).copied().collect();
     let refused = |task: &&&Task| task.state() == TaskState::Rejected;
     let by: BTreeSet<&str> =
         tasks.iter().filter(refused).map(|task| task.node_id.as_str()).collect();
@@ -392,7 +391,7 @@ fn refused(snapshot: &Snapshot<'_>, places: &ByPlace<'_>) -> Option<String> {
     tasks.iter().find(refused).map(|task| err(task).to_owned())
 }
 
-/// The task that tells why nothing is on its way to run in a place.
+/// The task that tells why nothing is on its way to run in a slot.
 fn stuck<'t>(service: &Service, tasks: &[&'t Task]) -> Option<&'t Task> {
     // A job may wait for other tasks to end. Older managers give no typed reason: it waits, too.
     let may_wait = |task: &Task| {
@@ -410,7 +409,7 @@ fn stuck<'t>(service: &Service, tasks: &[&'t Task]) -> Option<&'t Task> {
     ((waits(newest) || is_over || newest.readiness_overdue) && !serves).then_some(newest)
 }
 
-/// The newest task of a place that is to run.
+/// The newest task of a slot that is to run.
 fn newest<'t>(tasks: &[&'t Task]) -> Option<&'t Task> {
     tasks.iter().find(|task| task.desired_state() <= TaskState::Running).copied()
 }

@@ -185,8 +185,8 @@ fn the_error_of_the_task_before_shows_while_its_successor_waits() {
     let world = World::new(1).task(1, 11, TaskState::Failed, err).task(1, 12, TaskState::Ready, "");
     let convergence = world.evaluate();
     let expected =
-        PlaceState { place: Place::Slot(1), state: TaskState::Ready, err: err.to_owned() };
-    assert_eq!(convergence.places, [expected]);
+        SlotState { slot: SlotId::Slot(1), state: TaskState::Ready, err: err.to_owned() };
+    assert_eq!(convergence.slots, [expected]);
     assert_eq!(
         (convergence.failing, convergence.stuck),
         (None, None),
@@ -280,13 +280,13 @@ fn who_waits_for_an_end_takes_neither_a_running_task_nor_a_former_specs_end() {
 #[test]
 fn a_global_service_wants_a_task_on_each_node_that_has_one() {
     let world = World::of(ServiceMode::Global, 0);
-    assert_eq!((world.evaluate().wanted, world.evaluate().converged()), (None, false));
+    assert_eq!((world.evaluate().desired, world.evaluate().converged()), (None, false));
     let world = world.task(0, 20, TaskState::Running, "").on("n1");
     assert!(world.evaluate().converged());
     let world = world.task(0, 20, TaskState::Starting, "").on("n2");
-    assert_eq!((world.evaluate().done, world.evaluate().wanted), (1, Some(2)));
-    assert_eq!(world.evaluate().places[1].place, Place::Node("n2".into()));
-    assert!(world.down(1).evaluate().converged(), "a lost node is no place");
+    assert_eq!((world.evaluate().done, world.evaluate().desired), (1, Some(2)));
+    assert_eq!(world.evaluate().slots[1].slot, SlotId::Node("n2".into()));
+    assert!(world.down(1).evaluate().converged(), "a lost node is no slot");
     let mut old = World::of(ServiceMode::Global, 0)
         .task(0, 20, TaskState::Running, "")
         .on("n1")
@@ -295,7 +295,7 @@ fn a_global_service_wants_a_task_on_each_node_that_has_one() {
     old.tasks[1].spec_version = 9;
     let state = UpdateState::Updating.into();
     old.service.update_status = Some(UpdateStatus { state, ..UpdateStatus::default() });
-    assert_eq!((old.evaluate().done, old.evaluate().wanted), (1, Some(2)), "the other one is old");
+    assert_eq!((old.evaluate().done, old.evaluate().desired), (1, Some(2)), "the other one is old");
 }
 
 #[test]
@@ -305,8 +305,8 @@ fn a_job_has_converged_when_each_slot_ran_to_its_end() {
         .task(0, 12, TaskState::Complete, "")
         .task(1, 13, TaskState::Running, "");
     let convergence = world.evaluate();
-    assert_eq!((convergence.done, convergence.active, convergence.wanted), (1, 1, Some(2)));
-    assert_eq!(convergence.places[0].err, "", "it did end well");
+    assert_eq!((convergence.done, convergence.active, convergence.desired), (1, 1, Some(2)));
+    assert_eq!(convergence.slots[0].err, "", "it did end well");
     assert_eq!(convergence.monitor, Duration::ZERO);
     assert!(!convergence.converged());
     world.status.nodes.clear();
@@ -321,7 +321,7 @@ fn an_earlier_run_of_a_job_does_not_count() {
     world.tasks[0].job_iteration = 1;
     assert_eq!((world.evaluate().done, world.evaluate().converged()), (0, false));
     let global = World::of(ServiceMode::GlobalJob, 0);
-    assert_eq!(global.evaluate().wanted, None);
+    assert_eq!(global.evaluate().desired, None);
     let global = global.task(0, 11, TaskState::Complete, "").on("n2");
     assert!(global.evaluate().converged());
 }

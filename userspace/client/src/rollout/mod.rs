@@ -22,7 +22,7 @@ use crate::error::is_transient;
 
 pub use backends::wait_for_backends;
 pub use failure::explain_failure;
-pub use monitor::{Next, Operation};
+pub use monitor::{Decision, Operation};
 pub use unschedulable::no_suitable_node;
 
 /// How long the managers may fail to respond, as during an election.
@@ -64,7 +64,7 @@ pub enum Report {
     /// The service was not changed, and has converged.
     Unchanged,
     /// How far the service is, and what follows from that.
-    Progress(Box<Convergence>, Next),
+    Progress(Box<Convergence>, Decision),
 }
 
 /// The rollouts of several services.
@@ -120,8 +120,10 @@ impl<'a> Rollout<'a> {
                 let next = monitor.next(&state, now);
                 Report::Progress(Box::new(state), next)
             });
-            let goes_on =
-                matches!(report, Report::Progress(_, Next::Wait | Next::Watch(_) | Next::Failed));
+            let goes_on = matches!(
+                report,
+                Report::Progress(_, Decision::Wait | Decision::Watch(_) | Decision::Failed)
+            );
             reports.push((&awaited.service, report));
             goes_on
         });

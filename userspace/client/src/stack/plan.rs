@@ -15,19 +15,19 @@ use shoal_docker_model::human::natural;
 use shoal_stack::{DATA_LABEL, FILE_LABEL, File, Origin, Stack};
 
 use super::carry_over::{carry_over, keep_addresses};
+use super::current::{CurrentState, Stored, is_of};
 use super::differences::differences;
-use super::present::{Present, Stored, is_of};
 
 /// What must be done, in this order.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// To create.
+    /// The networks to create.
     pub networks: Vec<NetworkSpec>,
     /// Secrets and configs to write.
     pub files: Vec<FileStep>,
     /// All services of the files, each behind those that it depends on.
     pub services: Vec<ServiceStep>,
-    /// To remove: the files have them no more.
+    /// The services to remove, because the files no longer have them.
     pub gone: Vec<Service>,
     /// Names of secrets and configs, by those without the suffix.
     pub names: BTreeMap<FileKind, BTreeMap<String, String>>,
@@ -44,7 +44,7 @@ pub struct FileStep {
     pub kind: FileKind,
     /// The spec to write.
     pub spec: FileSpec,
-    /// Where only its labels change.
+    /// The stored object, if only its labels change.
     pub stored: Option<Stored>,
 }
 
@@ -55,7 +55,7 @@ pub struct ServiceStep {
     pub spec: ServiceSpec,
     /// The ports that the files explicitly publish on all addresses.
     pub on_all_addresses: HashSet<PortConfig>,
-    /// As it is now.
+    /// The stored service, if there is one.
     pub present: Option<Service>,
     /// What changes in it.
     pub changes: Vec<&'static str>,
@@ -88,7 +88,7 @@ impl Plan {
     pub fn new(
         name: &str,
         stack: Stack,
-        present: &Present,
+        present: &CurrentState,
         prune: bool,
         random: impl Fn() -> u64,
     ) -> Result<Self> {
@@ -209,7 +209,7 @@ impl Plan {
         stack: &str,
         kind: FileKind,
         file: &File,
-        present: &Present,
+        present: &CurrentState,
         random: impl Fn() -> u64,
     ) -> Result<()> {
         let (what, called) = (kind.word(), &file.spec.name);
@@ -251,7 +251,7 @@ impl Plan {
     }
 
     /// Takes the digest off versions that only a rollback still needs, too.
-    fn remove_digests(&mut self, stack: &str, kind: FileKind, present: &Present) {
+    fn remove_digests(&mut self, stack: &str, kind: FileKind, present: &CurrentState) {
         let others = present.files(kind).iter().filter(|stored| !stored.has_same_data);
         for stored in others.filter(|stored| is_of(stack, &stored.spec.labels)) {
             let mut spec = stored.spec.clone();

@@ -32,7 +32,7 @@ pub fn stack(text: &str) -> Stack {
     Project::read(&[text], &outside).unwrap().stack("s", &outside).unwrap()
 }
 
-fn planned(text: &str, present: &Present, prune: bool) -> Result<Plan, String> {
+fn planned(text: &str, present: &CurrentState, prune: bool) -> Result<Plan, String> {
     let (stack, mut present) = (stack(text), present.clone());
     // As the managers answer: here the stored ones keep their data.
     for stored in &mut present.secrets {
@@ -43,7 +43,7 @@ fn planned(text: &str, present: &Present, prune: bool) -> Result<Plan, String> {
 }
 
 /// The cluster after a deployment.
-fn deployed(text: &str, mut present: Present) -> Present {
+fn deployed(text: &str, mut present: CurrentState) -> CurrentState {
     let plan = planned(text, &present, true).unwrap();
     for spec in plan.networks {
         let id = format!("id-{}", spec.name);
@@ -73,7 +73,7 @@ fn deployed(text: &str, mut present: Present) -> Present {
 }
 
 /// The changes of a plan, without the table's head.
-fn changes(text: &str, present: &Present) -> Vec<String> {
+fn changes(text: &str, present: &CurrentState) -> Vec<String> {
     let plan = planned(text, present, true).unwrap();
     let unchanged = Some(plan.unchanged()).filter(|count| *count > 0);
     let rows = plan.changes().into_iter().map(|row| row.join(" "));
@@ -82,7 +82,7 @@ fn changes(text: &str, present: &Present) -> Vec<String> {
 
 #[test]
 fn what_is_missing_is_created_and_what_is_there_is_left_alone() {
-    let first = changes(FILE, &Present::default());
+    let first = changes(FILE, &CurrentState::default());
     let expected = [
         "network s_default create",
         "secret s_key create",
@@ -90,13 +90,13 @@ fn what_is_missing_is_created_and_what_is_there_is_left_alone() {
         "service s_web create",
     ];
     assert_eq!(first, expected);
-    let present = deployed(FILE, Present::default());
+    let present = deployed(FILE, CurrentState::default());
     assert_eq!(changes(FILE, &present), ["unchanged services: 2"]);
 }
 
 #[test]
 fn only_what_differs_is_updated() {
-    let present = deployed(FILE, Present::default());
+    let present = deployed(FILE, CurrentState::default());
     let other = FILE.replace("db:1", "db:2").replace("    depends_on: [db]\n", "    hostname: x\n");
     let expected = ["service s_db update: image, labels", "service s_web update: other settings"];
     assert_eq!(changes(&other, &present), expected);
@@ -105,7 +105,7 @@ fn only_what_differs_is_updated() {
 #[test]
 fn an_unchanged_file_leaves_a_restricted_port_alone() {
     let file = "services:\n  web: {image: a, ports: ['8080:80']}\n";
-    let mut present = deployed(file, Present::default());
+    let mut present = deployed(file, CurrentState::default());
     let endpoint = present.services[0].spec.as_mut().unwrap().endpoint.as_mut().unwrap();
     endpoint.allow_from = vec!["10.0.0.0/8".to_owned()];
     assert_eq!(changes(file, &present), ["unchanged services: 1"]);
@@ -115,13 +115,13 @@ fn an_unchanged_file_leaves_a_restricted_port_alone() {
 fn services_are_shown_by_their_numbers() {
     let file = "services:\n  s10: {image: a}\n  s2: {image: a}\n";
     let expected = ["network s_default create", "service s_s2 create", "service s_s10 create"];
-    assert_eq!(changes(file, &Present::default()), expected);
+    assert_eq!(changes(file, &CurrentState::default()), expected);
 }
 
 #[test]
 fn a_job_runs_again() {
     let job = FILE.replace("image: db:1", "image: db:1\n    deploy: {mode: replicated-job}");
-    let present = deployed(&job, Present::default());
+    let present = deployed(&job, CurrentState::default());
     let expected = ["service s_db update: new run", "unchanged services: 1"];
     assert_eq!(changes(&job, &present), expected);
 }
@@ -129,7 +129,7 @@ fn a_job_runs_again() {
 #[test]
 fn a_scheduled_job_is_left_alone() {
     let file = "services:\n  db: {image: a, deploy: {mode: global-job}}\n";
-    let mut present = deployed(file, Present::default());
+    let mut present = deployed(file, CurrentState::default());
     let schedule = shoal_api::Schedule { cron: "@daily".into(), ..<_>::default() };
     present.services[0].spec.as_mut().unwrap().schedule = Some(schedule);
     assert_eq!(changes(file, &present), ["unchanged services: 1"]);
@@ -137,11 +137,11 @@ fn a_scheduled_job_is_left_alone() {
 
 #[test]
 fn other_data_of_a_secret_rolls_its_services_and_the_old_goes_when_no_rollback_needs_it() {
-    let mut present = deployed(FILE, Present::default());
+    let mut present = deployed(FILE, CurrentState::default());
     let version = |data: &str| FILE.replace("one", data);
     let changed = changes(&version("two"), &present);
     assert_eq!(changed[1..], ["service s_web update: secrets", "unchanged services: 1"]);
-    let stale = |text: &str, present: &Present, prune| {
+    let stale = |text: &str, present: &CurrentState, prune| {
         let names = planned(text, present, false).unwrap().names;
         let names = names.get(&FileKind::Secret).cloned().unwrap_or_default();
         present.stale("s", FileKind::Secret, &names, prune).len()
@@ -158,7 +158,7 @@ fn other_data_of_a_secret_rolls_its_services_and_the_old_goes_when_no_rollback_n
 #[test]
 fn the_digests_of_an_older_release_are_removed_and_no_task_is_replaced() {
     let second = FILE.replace("one", "two");
-    let mut present = deployed(&second, deployed(FILE, Present::default()));
+    let mut present = deployed(&second, deployed(FILE, CurrentState::default()));
     for stored in &mut present.secrets {
         stored.spec.labels.insert(DATA_LABEL.to_owned(), "salt.0123456789".to_owned());
     }
@@ -170,7 +170,7 @@ fn the_digests_of_an_older_release_are_removed_and_no_task_is_replaced() {
 
 #[test]
 fn services_that_the_files_have_no_more_are_removed_when_asked_for() {
-    let present = deployed(FILE, Present::default());
+    let present = deployed(FILE, CurrentState::default());
     let without = "services:\n  db:\n    image: db:1\n";
     assert_eq!(changes(without, &present), ["service s_web remove", "unchanged services: 1"]);
     assert!(planned(without, &present, false).unwrap().gone.is_empty());
@@ -178,30 +178,30 @@ fn services_that_the_files_have_no_more_are_removed_when_asked_for() {
 
 #[test]
 fn what_cannot_be_done_is_told_before_anything_is() {
-    let refused = |text: &str, present: &Present, expected: &str| {
+    let refused = |text: &str, present: &CurrentState, expected: &str| {
         let error = planned(text, present, false).unwrap_err();
         assert!(error.starts_with(expected), "{error}");
     };
-    let none = Present::default();
+    let none = CurrentState::default();
     let external = "services:\n  a: {image: a, networks: [n]}\nnetworks:\n  n: {external: true}\n";
     refused(external, &none, "f.yml:4: network n is external but does not exist: create it with");
     let external = "services:\n  a: {image: a, secrets: [k]}\nsecrets:\n  k: {external: true}\n";
     refused(external, &none, "f.yml:4: secret k is external but does not exist: create it with");
-    let present = deployed(FILE, Present::default());
+    let present = deployed(FILE, CurrentState::default());
     let global = FILE.replace("image: db:1", "image: db:1\n    deploy: {mode: global}");
     refused(&global, &present, "f.yml:7: service s_db is replicated and its mode is immutable");
     let mut foreign = present.clone();
     foreign.services[0].spec.as_mut().unwrap().labels.clear();
     refused(FILE, &foreign, "f.yml:7: service s_db exists and does not belong to this stack");
     let named = FILE.replace("content: one", "content: one\n    name: own");
-    let present = deployed(&named, Present::default());
+    let present = deployed(&named, CurrentState::default());
     assert_eq!(changes(&named, &present), ["unchanged services: 2"]);
     refused(&named.replace("one", "two"), &present, "f.yml:10: secret own exists with other data");
 }
 
 #[test]
 fn a_network_that_is_there_keeps_its_settings() {
-    let present = deployed(FILE, Present::default());
+    let present = deployed(FILE, CurrentState::default());
     let attachable = format!("{FILE}networks:\n  default: {{attachable: true}}\n");
     let plan = planned(&attachable, &present, false).unwrap();
     assert!(plan.stays[0].starts_with("network s_default keeps its settings"), "{:?}", plan.stays);
@@ -212,21 +212,21 @@ fn a_network_that_is_there_keeps_its_settings() {
 fn an_external_secret_or_config_that_no_service_uses_need_not_exist() {
     let file = "services: {a: {image: a}}\nsecrets: {k: {external: true}}\n\
                 configs: {c: {external: true}}";
-    assert!(planned(file, &Present::default(), false).unwrap().files.is_empty());
+    assert!(planned(file, &CurrentState::default(), false).unwrap().files.is_empty());
 }
 
 #[test]
 fn the_network_bridge_is_always_there() {
     let file =
         "services: {web: {image: a, networks: [bridge]}}\nnetworks: {bridge: {external: true}}";
-    let plan = planned(file, &deployed(file, Present::default()), false).unwrap();
+    let plan = planned(file, &deployed(file, CurrentState::default()), false).unwrap();
     assert!(plan.networks.is_empty() && !plan.services[0].is_due(), "{plan:?}");
 }
 
 #[test]
 fn a_wrong_option_label_stops_the_plan_with_file_and_line() {
     let file = "services:\n  web: {image: a, deploy: {labels: {shoal.api: readonly}}}";
-    let error = planned(file, &Present::default(), false).unwrap_err();
+    let error = planned(file, &CurrentState::default(), false).unwrap_err();
     assert_eq!(error, "f.yml:2: service s_web: invalid label shoal.api: use read-only or full");
 }
 
@@ -239,7 +239,7 @@ fn a_restriction_that_would_not_hold_stops_the_plan() {
         )
     };
     let restricted = file("deploy: {labels: {shoal.allow-from: 10.0.0.0/8}}", "");
-    let mut present = deployed(&restricted, Present::default());
+    let mut present = deployed(&restricted, CurrentState::default());
     labels::apply(present.services[0].spec.as_mut().unwrap(), None).unwrap();
     for (file, present, why) in [
         (file("labels: {shoal.allow-from: 10.0.0.0/8}", ""), <_>::default(), "container label"),

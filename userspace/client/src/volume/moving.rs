@@ -15,7 +15,7 @@ use shoal_docker_model::human::size;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::locations;
-use super::transfer::{self, Pieces};
+use super::transfer::{self, Chunks};
 use crate::client::Client;
 use crate::error::describe;
 use crate::node::NodeRuntime;
@@ -44,7 +44,7 @@ pub struct Move<'a> {
     /// Receives a line for each step.
     pub progress: fn(&str),
     /// Observes the chunks of each archive.
-    pub meter: fn(Pieces) -> Pieces,
+    pub meter: fn(Chunks) -> Chunks,
 }
 
 impl Move<'_> {

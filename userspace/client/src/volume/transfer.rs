@@ -20,7 +20,7 @@ use crate::node::NodeRuntime;
 /// For the target to sync the copy and to delete the files that it replaces.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// An archive. It ends with its last piece or with an error.
-pub type Pieces = BoxStream<'static, Result<VolumePiece>>;
+pub type Chunks = BoxStream<'static, Result<VolumePiece>>;
 
 /// Copies a volume over that of another node, which verifies it. Returns the archive's size.
 ///
@@ -31,12 +31,12 @@ pub(super) async fn copy(
     name: &str,
     from: &NodeRuntime<'_>,
     to: &NodeRuntime<'_>,
-    meter: fn(Pieces) -> Pieces,
+    meter: fn(Chunks) -> Chunks,
 ) -> Result<u64> {
     let volume = reference(name, &client.services().await?);
     let request = ExportVolumeRequest { volume: Some(volume.clone()), ..<_>::default() };
-    let pieces = download(from, request).await?;
-    let bytes = upload(to, volume, true, meter(pieces)).await?;
+    let chunks = download(from, request).await?;
+    let bytes = upload(to, volume, true, meter(chunks)).await?;
     // The source's own check has ended before the target's sync.
     let listed = from.volumes(false).await.map_err(|error| on_node(&from.name, error))?;
     let is_mounted = listed.iter().any(|it| it.name == name && it.is_mounted());
@@ -51,15 +51,15 @@ pub fn reference(name: &str, services: &[Service]) -> VolumeRef {
 }
 
 /// Starts an export.
-pub async fn download(node: &NodeRuntime<'_>, request: ExportVolumeRequest) -> Result<Pieces> {
+pub async fn download(node: &NodeRuntime<'_>, request: ExportVolumeRequest) -> Result<Chunks> {
     let name = node.name.clone();
-    let pieces = in_time(node.export_volume(request)).await.flatten();
-    let pieces = pieces.map_err(|error| on_node(&name, error))?;
-    let checked = stream::try_unfold(Some(pieces), |pieces| async {
-        let Some(mut pieces) = pieces else { return Ok(None) };
-        let piece = in_time(pieces.next()).await?.context("the connection was lost")??;
+    let chunks = in_time(node.export_volume(request)).await.flatten();
+    let chunks = chunks.map_err(|error| on_node(&name, error))?;
+    let checked = stream::try_unfold(Some(chunks), |chunks| async {
+        let Some(mut chunks) = chunks else { return Ok(None) };
+        let piece = in_time(chunks.next()).await?.context("the connection was lost")??;
         ensure!(piece.error.is_empty(), "{}", escape::terminal(&piece.error));
-        let rest = (!piece.last).then_some(pieces);
+        let rest = (!piece.last).then_some(chunks);
         Ok(Some((piece, rest)))
     });
     Ok(checked.map_err(move |error| on_node(&name, error)).boxed())
@@ -70,12 +70,12 @@ pub async fn upload(
     node: &NodeRuntime<'_>,
     volume: VolumeRef,
     replace: bool,
-    mut pieces: Pieces,
+    mut chunks: Chunks,
 ) -> Result<u64> {
     let ((sender, requests), mut bytes) = (mpsc::channel(4), 0);
     let feed = async {
         sender.send(ImportVolumeRequest { volume: Some(volume), replace, piece: None }).await.ok();
-        while let Some(piece) = pieces.try_next().await? {
+        while let Some(piece) = chunks.try_next().await? {
             bytes += piece.data.len() as u64;
             let request = ImportVolumeRequest { piece: Some(piece), ..Default::default() };
             let sent = in_time(sender.send(request)).await;

@@ -1,4 +1,4 @@
-//! Shows a service's rollout until it has ended. The exit code says whether the change is in place.
+//! Shows a service's rollout until it has ended. The exit code says whether the change has taken effect.
 //!
 //! Ctrl-C ends the waiting, and not the change.
 
@@ -9,7 +9,7 @@ use shoal_api::Service;
 use shoal_client::Client;
 use shoal_client::rollout::convergence::Convergence;
 use shoal_client::rollout::{
-    Awaited, Next, Operation, Report, Rollout, explain_failure, wait_for_backends,
+    Awaited, Decision, Operation, Report, Rollout, explain_failure, wait_for_backends,
 };
 use shoal_docker_model::human::{ahead, now_ns, rfc3339};
 
@@ -87,12 +87,12 @@ async fn follow(
         warn_of_wait(service, &convergence);
         *blocker = convergence.blocker().map(str::to_owned);
         match next {
-            Next::Wait => {}
-            Next::Watch(left) => progress.watch(left),
-            Next::Failed => progress.failed(),
-            Next::Done => progress.done(&service.id, &convergence),
-            Next::Nowhere => progress.nowhere(&convergence),
-            Next::Stop(reason) => {
+            Decision::Wait => {}
+            Decision::Watch(left) => progress.watch(left),
+            Decision::Failed => progress.failed(),
+            Decision::Done => progress.done(&service.id, &convergence),
+            Decision::Nowhere => progress.nowhere(&convergence),
+            Decision::Stop(reason) => {
                 let details = explain_failure(client, service).await;
                 bail!("service {}: {reason}\n{details}", service.name());
             }

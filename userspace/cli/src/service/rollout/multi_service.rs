@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shoal_client::Client;
 use shoal_client::rollout::convergence::Convergence;
 use shoal_client::rollout::{
-    Awaited, Next, Operation, Report, Rollout, explain_failure, wait_for_backends,
+    Awaited, Decision, Operation, Report, Rollout, explain_failure, wait_for_backends,
 };
 
 use super::not_run;
@@ -75,7 +75,7 @@ async fn follow(
                 }
                 Report::Progress(it, next) => {
                     super::warn_of_wait(service, &it);
-                    (tell(&it, &next), it.lack().is_some() || it.wanted.is_none())
+                    (tell(&it, &next), it.lack().is_some() || it.desired.is_none())
                 }
             };
             let has_failed = line.is_err();
@@ -102,19 +102,19 @@ async fn follow(
 }
 
 /// How far a service is, and whether it is waited for.
-fn tell(convergence: &Convergence, next: &Next) -> (Result<String, String>, bool) {
+fn tell(convergence: &Convergence, next: &Decision) -> (Result<String, String>, bool) {
     let lines = overall(convergence);
     let count = lines.first().and_then(|line| line.split_once(": ")).map_or("", |(_, count)| count);
     let line = match next {
-        Next::Done => return (Ok(convergence.verdict()), false),
-        Next::Stop(reason) => return (Err(reason.clone()), false),
-        Next::Nowhere => {
+        Decision::Done => return (Ok(convergence.verdict()), false),
+        Decision::Stop(reason) => return (Err(reason.clone()), false),
+        Decision::Nowhere => {
             let line = "no suitable node; its tasks start as soon as one is available";
             let why =
                 convergence.nowhere.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
             return (Ok(format!("{line}{why}")), false);
         }
-        Next::Watch(_) => format!("{count}, verifying that they are stable"),
+        Decision::Watch(_) => format!("{count}, verifying that they are stable"),
         _ => match [&convergence.member_wait, &convergence.refusing, &convergence.stuck]
             .into_iter()
             .flatten()
@@ -134,7 +134,7 @@ mod tests {
     use shoal_api::TaskState;
 
     use super::*;
-    use shoal_client::rollout::convergence::{Place, PlaceState};
+    use shoal_client::rollout::convergence::{SlotId, SlotState};
 
     #[test]
     fn who_waited_too_long_hears_for_what() {
@@ -148,26 +148,26 @@ mod tests {
 
     #[test]
     fn a_line_says_how_far_a_service_is_and_why_it_waits() {
-        let check = |convergence: &Convergence, next: Next, expected: &str, stays| {
+        let check = |convergence: &Convergence, next: Decision, expected: &str, stays| {
             assert_eq!(tell(convergence, &next), (Ok(expected.to_owned()), stays));
         };
-        let some = Convergence { done: 1, wanted: Some(3), ..Convergence::default() };
-        check(&some, Next::Wait, "1 out of 3 tasks", true);
+        let some = Convergence { done: 1, desired: Some(3), ..Convergence::default() };
+        check(&some, Decision::Wait, "1 out of 3 tasks", true);
         check(
             &some,
-            Next::Watch(Duration::ZERO),
+            Decision::Watch(Duration::ZERO),
             "1 out of 3 tasks, verifying that they are stable",
             true,
         );
-        check(&some, Next::Done, "converged", false);
+        check(&some, Decision::Done, "converged", false);
         let err = "nothing listens on port 80".to_owned();
-        let places = vec![PlaceState { place: Place::Slot(1), state: TaskState::Running, err }];
-        let deaf = Convergence { places, ..some.clone() };
-        check(&deaf, Next::Done, "converged, but nothing listens on port 80", false);
+        let slots = vec![SlotState { slot: SlotId::Slot(1), state: TaskState::Running, err }];
+        let deaf = Convergence { slots, ..some.clone() };
+        check(&deaf, Decision::Done, "converged, but nothing listens on port 80", false);
         let nowhere = Convergence { nowhere: Some("n1 is down".into()), ..Convergence::default() };
         let told = "no suitable node; its tasks start as soon as one is available (n1 is down)";
-        check(&nowhere, Next::Nowhere, told, false);
+        check(&nowhere, Decision::Nowhere, told, false);
         let stuck = Convergence { stuck: Some("no suitable\nnode".into()), ..some };
-        check(&stuck, Next::Wait, "1 out of 3 tasks (no suitable node)", true);
+        check(&stuck, Decision::Wait, "1 out of 3 tasks (no suitable node)", true);
     }
 }

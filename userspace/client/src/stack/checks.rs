@@ -14,7 +14,7 @@ use shoal_api::{
 };
 use shoal_stack::{IMAGE_LABEL, Service, Stack};
 
-use super::present::Present;
+use super::current::CurrentState;
 
 /// Refuses a port that the managers would refuse when half of the stack is deployed.
 ///
@@ -22,7 +22,7 @@ use super::present::Present;
 ///
 /// # Errors
 /// Two services would publish one port, and not both in host mode.
-pub fn ports(stack: &Stack, present: &Present, pruned: Option<&str>) -> Result<()> {
+pub fn ports(stack: &Stack, present: &CurrentState, pruned: Option<&str>) -> Result<()> {
     let mut replaced: BTreeSet<&str> = stack.services.iter().map(|it| &*it.spec.name).collect();
     replaced.extend(
         pruned.into_iter().flat_map(|it| present.services_of(it)).map(shoal_api::Service::name),
@@ -57,7 +57,7 @@ pub fn ports(stack: &Stack, present: &Present, pruned: Option<&str>) -> Result<(
 ///
 /// # Errors
 /// A new service runs the same command of the same image on the same volume.
-pub fn renamed(name: &str, stack: &Stack, present: &Present) -> Result<()> {
+pub fn renamed(name: &str, stack: &Stack, present: &CurrentState) -> Result<()> {
     let writer = |spec: &ServiceSpec| {
         let container = spec.task.as_ref()?.container.as_ref()?;
         let volume = spec.single_writer_volume().filter(|_| !spec.mode().is_job())?.to_owned();
@@ -182,7 +182,7 @@ mod tests {
                 spec: Some(spec),
                 ..<_>::default()
             };
-            let present = Present { services: vec![old], ..Present::default() };
+            let present = CurrentState { services: vec![old], ..CurrentState::default() };
             ports(&stack(text), &present, pruned).map_err(|error| error.to_string())
         };
         let taken = "f.yml:4: service s_new: port '81' is already in use by service 's_old': \
@@ -208,7 +208,7 @@ mod tests {
         };
         let spec = Some(file("old", "").services.remove(0).spec);
         let old = shoal_api::Service { spec, ..<_>::default() };
-        let present = Present { services: vec![old], ..Present::default() };
+        let present = CurrentState { services: vec![old], ..CurrentState::default() };
         let check = |name, more| renamed("s", &file(name, more), &present);
         let refusal = check("new", "").unwrap_err().to_string();
         assert!(refusal.contains("s_new would write to volume s_d beside s_old"), "{refusal}");

@@ -20,13 +20,13 @@ pub struct Stored {
     pub version: u64,
     /// The spec, without its data.
     pub spec: FileSpec,
-    /// It is a version of one in the stack's files, with the same data: see [`Present::compare`].
+    /// It is a version of one in the stack's files, with the same data: see [`CurrentState::compare`].
     pub has_same_data: bool,
 }
 
 /// All services, networks, secrets and configs.
 #[derive(Clone, Debug, Default)]
-pub struct Present {
+pub struct CurrentState {
     /// The services.
     pub services: Vec<Service>,
     /// The networks.
@@ -42,7 +42,7 @@ pub fn is_of(stack: &str, labels: &BTreeMap<String, String>) -> bool {
     labels.get(NAMESPACE_LABEL).is_some_and(|name| name == stack)
 }
 
-impl Present {
+impl CurrentState {
     /// Asks the managers.
     ///
     /// # Errors
