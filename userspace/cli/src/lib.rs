@@ -5,59 +5,39 @@
 //! wrong, as `docker` does.
 //!
 //! Verbs ask a daemon over its socket and know nothing of how it works. Whoever embeds this brings
-//! the one that `shoal daemon` runs; it is told by [`config`].
+//! the one that `shoal daemon` runs.
 
-// First, so that its `eprintln!` is that of all other modules.
 #[macro_use]
-mod output;
+extern crate shoal_terminal;
 
 mod address;
-mod bench;
-mod client;
 mod cluster;
 mod completion;
-pub mod config;
-mod dashboard;
 mod deny;
+mod dial_stdio;
 mod doctor;
 mod each;
 mod events;
 mod exec;
-mod firewall;
 mod flows;
-pub mod http_server;
-mod human;
 mod image;
 mod info;
 mod inspect;
-mod listing;
 mod login;
 mod logs;
 mod manual;
 mod metrics;
-mod migrate;
 mod network;
 mod node;
-mod node_api;
-mod node_runtime;
-mod overview;
 mod parse;
 mod partial_file;
-mod preflight;
-mod propagation;
 mod publish;
 mod reference;
-mod responder;
 mod secret;
-pub mod sentence;
 mod service;
-mod ssh;
 mod stack;
 mod task;
-mod template;
-mod top;
 mod trace;
-mod tunnel_test;
 mod usage;
 mod volume;
 mod warn;
@@ -67,13 +47,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use shoal_client::{Client, Host};
+use shoal_config::{self as config, Config, Environment};
+use shoal_terminal::{Usage, say, sentence};
+use shoal_tools::{bench, dashboard, migrate, responder, top};
 
-use client::Host;
 use cluster::{backup, ca, init, join, join_token, leave, restore, unlock, unlock_key, update};
-use config::{Config, Environment, FromText as _};
-pub use output::printable_json;
-use output::{say, sentence};
-use usage::Usage;
 
 /// Runs services on a cluster of Linux hosts and balances their traffic in the kernel.
 #[derive(Parser)]
@@ -91,7 +70,7 @@ struct Cli {
     socket: Option<PathBuf>,
     /// Daemon to connect to, such as `ssh://USER@HOST:PORT`. Environment variable: SHOAL_HOST. Must
     /// precede the command.
-    #[arg(short = 'H', long, value_name = "URL", value_parser = Host::from_text)]
+    #[arg(short = 'H', long, value_name = "URL")]
     host: Option<Host>,
     /// Configuration file [default: /etc/shoal/shoal.toml if it exists]. Environment variable:
     /// SHOAL_CONFIG. Must precede the command, since `service create` has its own `--config`.
@@ -297,12 +276,12 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
     }
     let socket = || config::socket(cli.socket.clone(), cli.config.as_deref(), &env);
     let uses_variable = cli.host.is_none() && cli.socket.is_none();
-    let daemon = if uses_variable { env.read("SHOAL_HOST")? } else { cli.host };
+    let daemon = if uses_variable { env.read_with("SHOAL_HOST", str::parse)? } else { cli.host };
     let daemon = daemon.map_or_else(|| socket().map(Host::Local), Ok)?;
     // A verb waits for one answer after the other: one thread is enough and starts fastest.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let client = client::Client::new(daemon);
+        let client = Client::new(daemon, |notice| eprintln!("{notice}"));
         match cli.verb {
             Verb::Init(args) => init::run(&client, *args).await,
             Verb::Join(args) => join::run(&client, args).await,
@@ -331,7 +310,7 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Image(verb) => image::run(&client, verb).await,
             Verb::Login(args) => login::log_in(&client, args).await,
             Verb::Logout(registry) => login::log_out(&registry),
-            Verb::DialStdio => ssh::relay(&socket()?).await,
+            Verb::DialStdio => dial_stdio::relay(&socket()?).await,
             Verb::Secret(verb) => secret::secret(&client, verb).await,
             Verb::Config(verb) => secret::config(&client, verb).await,
             Verb::Events(args) => events::run(&client, args).await,

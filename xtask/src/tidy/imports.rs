@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 32] = [
+const TABLE: [(&str, &[&str]); 37] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -60,11 +60,33 @@ const TABLE: [(&str, &[&str]); 32] = [
     ),
     ("shoal-stack", &["shoal-api"]),
     ("shoal-docker-model", &["shoal-api"]),
+    ("shoal-config", &["shoal-api"]),
+    ("shoal-client", &["shoal-api", "shoal-docker-model", "shoal-proxy", "shoal-stack"]),
+    ("shoal-doctor", &["shoal-api", "shoal-client", "shoal-datapath", "shoal-docker-model"]),
+    ("shoal-terminal", &["shoal-api", "shoal-client", "shoal-docker-model"]),
+    (
+        "shoal-tools",
+        &[
+            "shoal-api",
+            "shoal-client",
+            "shoal-config",
+            "shoal-datapath",
+            "shoal-docker-model",
+            "shoal-doctor",
+            "shoal-stack",
+            "shoal-terminal",
+        ],
+    ),
     // It asks daemons and holds nothing of theirs. The shim runs commands in tasks; of the datapath
     // it has the names of what is counted.
     (
         "shoal-cli",
         &[
+            "shoal-tools",
+            "shoal-terminal",
+            "shoal-doctor",
+            "shoal-client",
+            "shoal-config",
             "shoal-stack",
             "shoal-metrics",
             "shoal-docker-model",
@@ -75,10 +97,14 @@ const TABLE: [(&str, &[&str]); 32] = [
             "shoal-api",
         ],
     ),
-    ("shoal-engine-api", &["shoal-docker-model", "shoal-proxy", "shoal-api"]),
+    ("shoal-engine-api", &["shoal-client", "shoal-docker-model", "shoal-proxy", "shoal-api"]),
     (
         "shoal-node",
         &[
+            "shoal-tools",
+            "shoal-terminal",
+            "shoal-client",
+            "shoal-config",
             "shoal-cli",
             "shoal-metrics",
             "shoal-shim",

@@ -2,18 +2,17 @@
 
 mod create;
 mod routing_daemon;
-mod standing;
 
 use clap::Subcommand;
 use serde_json::{Value, json};
-use shoal_api::{Address, PortConfig, RemoveAddressRequest, Task};
+use shoal_api::{Address, RemoveAddressRequest};
+use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
+use shoal_doctor::floating::Reports;
+use shoal_terminal::listing::{Format, Listing, Output, short};
 
-use self::standing::Reports;
-use crate::client::Client;
 use crate::each::each;
 use crate::inspect::formatted;
-use crate::listing::{Format, Listing, Output, short};
 use crate::say;
 
 /// Verbs of `shoal address`.
@@ -81,14 +80,14 @@ async fn ls(client: &Client, output: &Output) -> anyhow::Result<()> {
         let announce = address.spec.clone().unwrap_or_default().announce();
         // `--quiet` names each address once.
         for ip in address.ips().take(if output.quiet { 1 } else { usize::MAX }) {
-            let standing = reports.standing(ip, announce);
+            let announcement = reports.announcement(ip, announce);
             let cells = [
                 short(&address.id),
                 address.name().to_owned(),
                 ip.to_string(),
                 announce.word().to_owned(),
-                standing.nodes().join(","),
-                standing.to_string(),
+                announcement.nodes().join(","),
+                announcement.to_string(),
             ];
             listing.push(&short(&address.id), cells.into(), Vec::new());
         }
@@ -108,8 +107,8 @@ async fn inspect(client: &Client, words: &[String], format: Option<&Format>) -> 
 fn document(address: &Address, reports: &Reports) -> Value {
     let spec = address.spec.clone().unwrap_or_default();
     let status = |ip| {
-        let standing = reports.standing(ip, spec.announce());
-        json!({ "IP": ip, "Status": standing.to_string(), "Announcing": standing.nodes(), "Nodes": reports.documents(ip) })
+        let announcement = reports.announcement(ip, spec.announce());
+        json!({ "IP": ip, "Status": announcement.to_string(), "Announcing": announcement.nodes(), "Nodes": reports.documents(ip) })
     };
     let rest = json!({
         "Spec": {
@@ -133,55 +132,4 @@ async fn rm(client: &Client, words: &[String]) -> anyhow::Result<()> {
         Ok(())
     })
     .await
-}
-
-/// Warns of ports on addresses that no node is known to have. The managers know only one or two of
-/// each node's, so it may be right all the same.
-pub async fn warn_of_unknown(client: &Client, ports: &[PortConfig]) {
-    let mut unknown: Vec<_> =
-        ports.iter().filter_map(PortConfig::ip).filter(|ip| !ip.is_loopback()).collect();
-    if unknown.is_empty() {
-        return;
-    }
-    let (Ok(addresses), Ok(nodes)) = (client.addresses().await, client.nodes().await) else {
-        return;
-    };
-    unknown.sort_unstable();
-    unknown.dedup();
-    for ip in unknown {
-        if !addresses.iter().flat_map(Address::ips).any(|it| it == ip)
-            && !nodes.iter().any(|node| node.is_at(ip))
-        {
-            eprintln!(
-                "WARNING: {ip} is not a floating IP, so only a node that has this address serves \
-                 it. To make it one: shoal address create NAME {ip}"
-            );
-        }
-    }
-}
-
-/// Floating IPs that nobody announces, one sentence each.
-///
-/// # Errors
-/// What the daemon answered.
-pub async fn troubles(client: &Client) -> anyhow::Result<Vec<String>> {
-    // An older daemon has none.
-    let addresses = client.addresses().await.unwrap_or_default();
-    if addresses.is_empty() {
-        return Ok(Vec::new());
-    }
-    let reports = Reports::fetch(client).await?;
-    Ok(addresses.iter().flat_map(|address| reports.troubles(address)).collect())
-}
-
-/// What may be wrong with announced IPs, by node ID.
-///
-/// # Errors
-/// What the daemon answered.
-pub async fn warnings(client: &Client, tasks: &[Task]) -> anyhow::Result<Vec<(String, String)>> {
-    let addresses = client.addresses().await.unwrap_or_default();
-    if addresses.is_empty() {
-        return Ok(Vec::new());
-    }
-    Ok(Reports::fetch(client).await?.warnings(&addresses, tasks))
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use shoal_api::{Cluster, DATA_PATH_PORT, LocalState, Node, duration};
 use shoal_docker_model::document;
+use shoal_docker_model::human::rfc3339;
 
 use super::View;
-use crate::human::rfc3339;
 
 /// A cluster's settings with the defaults of those that nobody set (specs.proto, objects.proto).
 pub(super) struct Settings {
@@ -118,7 +118,7 @@ fn swarm(view: &View) -> Value {
         swarm["UnreachableNodes"] = info.unreachable_nodes.clone().into();
     }
     if let Some(wireguard) = &info.wireguard {
-        swarm["Encryption"] = super::wireguard::document(wireguard);
+        swarm["Encryption"] = shoal_terminal::wireguard::document(wireguard);
     }
     if info.health_port != 0 {
         let (port, why) = (info.health_port, &info.unhealthy);

@@ -4,13 +4,12 @@
 mod bypass;
 mod json;
 mod text;
-pub mod wireguard;
 
-use shoal_api::{Cluster, InfoRequest, InfoResponse, LocalState, Node, NodeRole};
+use shoal_api::{Cluster, InfoResponse, LocalState, Node, NodeRole};
+use shoal_client::Client;
+use shoal_terminal::listing::Format;
+use shoal_terminal::output::json_line;
 
-use crate::client::Client;
-use crate::listing::Format;
-use crate::output::json_line;
 use crate::say;
 
 /// Flags of `shoal info`.
@@ -33,7 +32,7 @@ struct View {
 
 impl View {
     async fn read(client: &Client) -> anyhow::Result<Self> {
-        let mut info = client.local().await?.info(InfoRequest {}).await?.into_inner();
+        let mut info = client.info().await?;
         if let Some(wireguard) = &mut info.wireguard {
             wireguard.peers.sort_by(|one, other| one.name.cmp(&other.name));
         }
@@ -123,12 +122,6 @@ pub async fn run(client: &Client, args: &Args) -> anyhow::Result<()> {
         }
     }
     Ok(())
-}
-
-/// How to give a node the runtime that it does not have.
-pub(crate) fn change_runtime(runtime: &str) -> String {
-    let other = if runtime.starts_with("docker") { "native" } else { "docker" };
-    format!("To change it, set runtime = \"{other}\" in shoal.toml, and restart the daemon.")
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use shoal_api::{Cluster, LocalState, Node};
 use shoal_docker_model::document::Roots;
+use shoal_docker_model::human::{duration, rfc3339};
 
 use super::View;
-use crate::human::{duration, rfc3339};
 
 pub(super) fn text(view: &View) -> String {
     let mut text = String::new();
@@ -29,7 +29,7 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
             out,
             " Reason: {}. {}",
             info.runtime_reason,
-            super::change_runtime(&info.runtime)
+            shoal_doctor::local::change_runtime(&info.runtime)
         )?;
     }
     writeln!(out, "Swarm: {}", view.state())?;
@@ -72,7 +72,7 @@ fn write(out: &mut String, view: &View) -> std::fmt::Result {
         }
     }
     if let Some(wireguard) = &info.wireguard {
-        super::wireguard::write(out, wireguard)?;
+        shoal_terminal::wireguard::write(out, wireguard)?;
     }
     super::bypass::write(out, info)?;
     crate::xdp::write(out, &crate::xdp::of_info(info))?;

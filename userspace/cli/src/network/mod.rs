@@ -2,15 +2,15 @@
 
 use clap::Subcommand;
 use shoal_api::Network;
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::rfc3339;
+use shoal_terminal::listing::{Listing, Output, short};
 
-use crate::client::Client;
-use crate::human::rfc3339;
-use crate::listing::{Listing, Output, short};
 use crate::say;
 
 mod create;
-pub mod doctor;
+mod doctor;
 mod inspect;
 pub(crate) mod rm;
 mod stats;

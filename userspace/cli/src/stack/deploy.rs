@@ -14,16 +14,20 @@ use shoal_api::{
     RemoveSecretRequest, RemoveServiceRequest, Service, ServiceSpec, UpdateConfigRequest,
     UpdateSecretRequest,
 };
+use shoal_client::Client;
+use shoal_client::preflight::{self, Warning};
+use shoal_client::rollout::Awaited;
+use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
+use shoal_client::stack::carry_over::{carry_over, keep_addresses};
+use shoal_client::stack::checks;
+use shoal_client::stack::current::CurrentState;
+use shoal_client::stack::plan::{FileStep, Plan, ServiceStep};
 use shoal_stack::{IMAGE_LABEL, Stack};
+use shoal_terminal::listing::table;
 
-use super::carry_over::{carry_over, keep_addresses};
 use super::load::{self, Files};
-use super::obstacles;
-use super::plan::{FileStep, Plan, ServiceStep};
-use super::present::Present;
-use crate::client::Client;
-use crate::service::{self, Awaited, Change, Wait};
-use crate::{login, parse, preflight, say, sentence, warn};
+use crate::service::{self, Change, Wait, prepare};
+use crate::{login, parse, say, sentence, warn};
 
 /// Flags and arguments of `shoal stack deploy`.
 #[derive(clap::Args)]
@@ -74,18 +78,18 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     for note in &stack.notes {
         eprintln!("{note}");
     }
-    let mut present = Present::read(client).await?;
+    let mut present = CurrentState::read(client).await?;
     present.compare(client, &args.stack, &stack).await?;
     images(client, &mut stack, &present, &args).await?;
-    obstacles::ports(&stack, &present, args.prune.then_some(&*args.stack))?;
+    checks::ports(&stack, &present, args.prune.then_some(&*args.stack))?;
     if !args.prune {
-        obstacles::renamed(&args.stack, &stack, &present)?;
+        checks::renamed(&args.stack, &stack, &present)?;
     }
-    let templates = obstacles::templates(&stack);
+    let templates = checks::templates(&stack);
     let mut warnings = templates.clone();
     // A deployment reports pending tasks itself.
     if args.dry_run {
-        warnings.extend(obstacles::placements(&stack, &client.nodes().await?));
+        warnings.extend(checks::placements(&stack, &client.nodes().await?));
     }
     let positions = stack.positions.clone();
     let plan = Plan::new(&args.stack, stack, &present, args.prune, rand::random)?;
@@ -95,7 +99,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     warn::print(&plan.warnings);
     for step in &plan.services {
         check_volumes(client, &step.spec).await?;
-        crate::address::warn_of_unknown(client, step.spec.ports()).await;
+        prepare::check_addresses(client, step.spec.ports()).await;
     }
     let checked = plan.services.iter().filter(|step| args.dry_run || step.is_due());
     let report = preflight::check(client, &checked.map(|it| &it.spec).collect::<Vec<_>>()).await?;
@@ -103,14 +107,14 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
         let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
         report.refuse_api_bypass(stored, &step.spec)?;
     }
-    for warning in report.warnings(|service, path| positions.position(service, path)) {
-        eprintln!("{warning}");
+    for Warning { service, path, text } in report.warnings() {
+        eprintln!("{}: {text}", positions.position(service, &path).as_deref().unwrap_or("WARNING"));
     }
     if args.dry_run {
         for (node, why) in &report.unchecked {
             eprintln!("WARNING: node {node} was not checked: {why}");
         }
-        say(&plan.show());
+        say(&show(&plan));
         show_details(client, &plan, &present).await?;
         let hopeless = report.hopeless().join(", ");
         ensure!(hopeless.is_empty(), "every node would reject the tasks of {hopeless}");
@@ -118,7 +122,7 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
         return Ok(());
     }
     if !args.wait.quiet {
-        eprint!("{}", plan.show());
+        eprint!("{}", show(&plan));
     }
     let names = plan.names.clone();
     act(client, plan, args.wait).await?;
@@ -139,8 +143,19 @@ async fn check_volumes(client: &Client, spec: &ServiceSpec) -> Result<()> {
     }
 }
 
+/// A table of the changes, and how many services stay as they are.
+fn show(plan: &Plan) -> String {
+    let mut rows = plan.changes();
+    rows.insert(0, ["KIND", "NAME", "CHANGE"].map(str::to_owned).to_vec());
+    let text = if rows.len() > 1 { table(&rows) } else { String::new() };
+    match plan.unchanged() {
+        0 => text,
+        count => format!("{text}unchanged services: {count}\n"),
+    }
+}
+
 /// On stderr, since scripts read the table.
-async fn show_details(client: &Client, plan: &Plan, present: &Present) -> Result<()> {
+async fn show_details(client: &Client, plan: &Plan, present: &CurrentState) -> Result<()> {
     let (_, statuses) = client.services_with_status().await?;
     for step in plan.services.iter().filter(|step| step.is_due()) {
         let Some(Service { id, spec: Some(old), .. }) = &step.present else { continue };
@@ -152,7 +167,12 @@ async fn show_details(client: &Client, plan: &Plan, present: &Present) -> Result
 }
 
 /// Gives images their digests, and those that need not be asked for the ones that they have.
-async fn images(client: &Client, stack: &mut Stack, present: &Present, args: &Args) -> Result<()> {
+async fn images(
+    client: &Client,
+    stack: &mut Stack,
+    present: &CurrentState,
+    args: &Args,
+) -> Result<()> {
     let mut known: BTreeMap<String, (String, Vec<Platform>)> = BTreeMap::new();
     for service in &mut stack.services {
         let spec = &mut service.spec;
@@ -167,7 +187,7 @@ async fn images(client: &Client, stack: &mut Stack, present: &Present, args: &Ar
         };
         if asks && !known.contains_key(&written) {
             let mut image = written.clone();
-            let platforms = service::pin(client, &mut image, login.as_ref()).await;
+            let platforms = prepare::pin(client, &mut image, login.as_ref()).await;
             known.insert(written.clone(), (image, platforms));
         }
         // A registry that does not answer is no reason to replace tasks.
@@ -179,7 +199,7 @@ async fn images(client: &Client, stack: &mut Stack, present: &Present, args: &Ar
             (None, Some(before)) => before,
             (None, None) => (written, Vec::new()),
         };
-        service::place(spec, &platforms);
+        set_platforms(spec, &platforms);
         let container = spec.task.get_or_insert_default().container.get_or_insert_default();
         (container.image, container.pull_options) = (image, login);
     }
@@ -239,9 +259,9 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
 /// Puts ids in the place of the names of networks, secrets and configs, which are there by now.
 async fn identify(client: &Client, spec: &mut ServiceSpec) -> Result<()> {
     let task = spec.task.get_or_insert_default();
-    service::find_networks(client, task.networks.iter_mut().map(|it| &mut it.target)).await?;
+    resolve_networks(client, task.networks.iter_mut().map(|it| &mut it.target).collect()).await?;
     let container = task.container.get_or_insert_default();
-    service::find_files(client, [&mut container.secrets, &mut container.configs]).await
+    resolve_files(client, [&mut container.secrets, &mut container.configs]).await
 }
 
 /// Creates or updates one service, or leaves it alone.
@@ -302,7 +322,7 @@ async fn sweep(
     args: &Args,
     names: &BTreeMap<FileKind, BTreeMap<String, String>>,
 ) -> Result<()> {
-    let present = Present::read(client).await?;
+    let present = CurrentState::read(client).await?;
     let mut control = client.control().await?;
     let none = BTreeMap::new();
     for kind in [FileKind::Secret, FileKind::Config] {

@@ -5,6 +5,8 @@
 //! The value must not be the default, and each form must carry it.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 
 use clap::Parser;
 use serde_json::json;
@@ -16,14 +18,28 @@ use shoal_api::{
     RestartCondition, RestartPolicy, SeLinuxContext, SeccompMode, ServiceMode, ServiceSpec,
     TaskSpec, Ulimit, UpdateConfig, UpdateOrder, generic_resource, validate,
 };
+use shoal_client::stack::carry_over::carry_over;
 use shoal_docker_model as docker;
-use shoal_stack::{IMAGE_LABEL, NAMESPACE_LABEL};
+use shoal_stack::{HostContext, IMAGE_LABEL, NAMESPACE_LABEL, Project, Stack, Text};
+use shoal_tools::migrate::{Args, run};
 
-use super::carry_over::carry_over;
-use super::plan::tests::stack;
 use crate::inspect;
-use crate::migrate::tests::migrated;
 use crate::service::create;
+
+#[allow(dead_code, reason = "the tests of `migrate` use the rest")]
+#[path = "../../../tools/src/migrate/tests/harness.rs"]
+mod migration;
+
+pub fn stack(text: &str) -> Stack {
+    let outside = HostContext {
+        directory: Path::new("/srv"),
+        profiles: &[],
+        variable: &|_| None,
+        read: &|_, _| Err(io::ErrorKind::NotFound.into()),
+    };
+    let text = Text { name: "f.yml".into(), bytes: text.into() };
+    Project::read(&[text], &outside).unwrap().stack("s", &outside).unwrap()
+}
 
 pub const FILE: &str = "
 services:
@@ -427,5 +443,6 @@ fn migrate_writes_every_field_that_a_file_can_state() {
         "secrets": file,
         "configs": file,
     });
-    assert_eq!(migrated(swarm), stack(FILE).services.remove(0).spec);
+    let migrated = migration::Moved::of(swarm).services().into_values().next().unwrap();
+    assert_eq!(migrated, stack(FILE).services.remove(0).spec);
 }

@@ -7,14 +7,14 @@ use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use shoal_api::{Node, NodeState, Service, SlotAction, Task, TaskState};
+use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
+use shoal_docker_model::human::{ago, capitalized, now_ns};
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::listing::{Format, Listing, Output, short};
 
-use crate::client::Client;
-use crate::human::{ago, capitalized, now_ns};
 use crate::image::without_digest;
-use crate::listing::{Format, Listing, Output, short};
-use crate::{exec, inspect, logs, publish, say};
+use crate::{exec, inspect, logs, say};
 
 /// Verbs of `shoal task`.
 #[derive(Subcommand)]
@@ -286,7 +286,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
             capitalized(task.desired_state().word()),
             format!("{state} {}{mark}", ago(status.timestamp_ns, now_ns)),
             error(&status.err, list.no_trunc),
-            publish::show_host(&task.ports),
+            shoal_terminal::ports::show_host(&task.ports),
         ];
         let extra = vec![
             // What a script asks for, without the words around it.
@@ -316,11 +316,6 @@ fn error(err: &str, no_trunc: bool) -> String {
         }
         _ => format!("\"{err}\""),
     }
-}
-
-/// Whether the task counts as one of the replicas that run.
-pub fn runs(task: &Task) -> bool {
-    task.state() == TaskState::Running && task.desired_state() <= TaskState::Running
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ mod volume_report;
 use std::thread;
 use std::time::Duration;
 
-use shoal_cli::config::{Config, LogFormat, Xdp};
+use shoal_config::{Config, LogFormat, Xdp};
 use shoal_loops::supervise;
 use shoal_runtime::host::Runtimes;
 use tokio::signal::unix::{SignalKind, signal};

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::{fmt, fs};
 
-use shoal_cli::config::{Config, Runtime as Setting};
+use shoal_config::{Config, Runtime as Setting};
 use shoal_runtime::Runtime;
 use shoal_runtime::docker::{self, Presence};
 use shoal_runtime::past;
@@ -88,7 +88,7 @@ const fn name(runtime: Runtime) -> &'static str {
 mod tests {
     use std::os::unix::net::UnixListener;
 
-    use shoal_cli::config::{self, Environment, Flags};
+    use shoal_config::{self as config, Environment, Flags};
 
     use super::*;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use shoal_api::{NodeRole, RenewRequest, RenewResponse, Standing};
-use shoal_cli::sentence::sentence;
+use shoal_client::error::sentence;
 use shoal_identity::{Certificate, Key, Recovery};
 use shoal_loops::{End, supervise};
 use shoal_manager::Manager;
@@ -293,7 +293,7 @@ fn has_expired(credentials: &Credentials) -> bool {
 #[cfg(test)]
 mod tests {
     use shoal_api::time::Timestamp;
-    use shoal_cli::config::{self, Environment, Flags};
+    use shoal_config::{self as config, Environment, Flags};
     use shoal_identity::{Csr, Identity, Root};
 
     use super::*;

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 use anyhow::{Context as _, bail, ensure};
 use nix::unistd::{Gid, Group, chown};
 use shoal_agent::TunnelHandler;
+use shoal_config::Config;
 use shoal_engine_api::{ForOthers, ForTls};
 use shoal_loops::{End, supervise};
 use shoal_runtime::api_socket::Socket;
@@ -24,7 +25,6 @@ use tracing::info;
 use self::remote::Remote;
 use self::task_sockets::TaskSocket;
 use super::sockets::{DoorError, LocalSocket};
-use shoal_cli::config::Config;
 
 /// The open socket.
 pub struct EngineApi {
@@ -144,13 +144,9 @@ impl Answers {
     /// For the agent.
     pub fn answer(&self) -> TunnelHandler {
         let begun = self.begun.clone();
-        TunnelHandler::new(move |user| {
-            let (answers, gone) = (begun.get().cloned(), user.gone());
-            Box::pin(async move {
-                if let Some(answers) = answers {
-                    answers.answer(user, gone).await;
-                }
-            })
+        TunnelHandler::new(move |user| match begun.get() {
+            Some(answers) => answers.clone().answer(user),
+            None => Box::pin(async {}),
         })
     }
 
@@ -209,7 +205,7 @@ mod tests {
     use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     use super::*;
-    use shoal_cli::config::{Environment, Flags, load};
+    use shoal_config::{Environment, Flags, load};
 
     /// With an engine's socket in the directory, at `engine.sock`.
     fn bind(dir: &Path, name: Option<&str>, group: &str) -> anyhow::Result<Option<EngineApi>> {
