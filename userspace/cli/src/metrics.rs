@@ -1,7 +1,7 @@
 //! `shoal metrics`.
 
 use shoal_api::MetricsRequest;
-use shoal_client::{Client, needs_upgrade};
+use shoal_client::Client;
 
 use crate::say;
 
@@ -11,7 +11,7 @@ use crate::say;
 /// What the daemon answered.
 pub async fn run(client: &Client) -> anyhow::Result<()> {
     let mut local = client.local().await?.max_decoding_message_size(usize::MAX);
-    let scrape = local.metrics(MetricsRequest {}).await.map_err(needs_upgrade)?.into_inner();
+    let scrape = local.metrics(MetricsRequest {}).await?.into_inner();
     say(&shoal_metrics::classic(&scrape.text));
     Ok(())
 }

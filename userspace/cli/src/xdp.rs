@@ -6,7 +6,7 @@ use anyhow::ensure;
 use serde_json::{Value, json};
 use shoal_api::escape::terminal;
 use shoal_api::{InfoRequest, InfoResponse, NicHook, NicReport, StartXdpRequest};
-use shoal_client::{Client, needs_upgrade};
+use shoal_client::Client;
 use shoal_doctor::local::{xdp_percent, xdp_share};
 
 use crate::say;
@@ -35,7 +35,7 @@ pub async fn run(client: &Client, Verb::Start: Verb) -> anyhow::Result<()> {
         let names = terminal(&waiting.join(", ")).into_owned();
         eprintln!("Starting XDP on {names}. The link goes down for up to 10 seconds.");
     }
-    let nics = local.start_xdp(StartXdpRequest {}).await.map_err(needs_upgrade)?.into_inner().nics;
+    let nics = local.start_xdp(StartXdpRequest {}).await?.into_inner().nics;
     nics.iter().for_each(|nic| say(&format!("{}\n", terminal(&nic.to_string()))));
     let has_xdp = |nic: &NicReport| nic.hook() != NicHook::Tc;
     let is_refused = |nic: &NicReport| waiting.contains(&nic.name.as_str()) && !has_xdp(nic);

@@ -28,7 +28,6 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use crate::error::needs_upgrade;
 use crate::host::Host;
 
 /// Responses of a large cluster are larger than tonic's 4 MiB.
@@ -216,8 +215,7 @@ impl Client {
 
     /// All floating IPs.
     pub async fn addresses(&self) -> anyhow::Result<Vec<shoal_api::Address>> {
-        let response =
-            self.control().await?.list_addresses(ListRequest {}).await.map_err(needs_upgrade)?;
+        let response = self.control().await?.list_addresses(ListRequest {}).await?;
         Ok(response.into_inner().addresses)
     }
 
@@ -246,13 +244,12 @@ impl Client {
 
     /// The leader's statistics.
     pub async fn overview(&self, request: OverviewRequest) -> anyhow::Result<OverviewResponse> {
-        Ok(self.control().await?.overview(request).await.map_err(needs_upgrade)?.into_inner())
+        Ok(self.control().await?.overview(request).await?.into_inner())
     }
 
     /// The cluster's deny list, by list.
     pub async fn deny_lists(&self) -> anyhow::Result<Lists> {
-        let stored =
-            self.control().await?.get_deny_list(ListRequest {}).await.map_err(needs_upgrade)?;
+        let stored = self.control().await?.get_deny_list(ListRequest {}).await?;
         let mut lists = Lists::new();
         for (name, networks) in stored.get_ref().shards.iter().flat_map(DenyList::by_list) {
             lists.entry(name).or_default().extend(networks);

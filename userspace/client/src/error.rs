@@ -21,6 +21,10 @@ pub fn sentence(error: &anyhow::Error) -> String {
 /// Like [`sentence`], but a status of the daemon is quoted in Docker's form.
 pub fn describe(error: &anyhow::Error) -> String {
     match error.downcast_ref::<Status>() {
+        // A gRPC server gives no message for a method that it does not know.
+        Some(status) if status.code() == Code::Unimplemented && status.message().is_empty() => {
+            "the daemon runs an older release: restart it".to_owned()
+        }
         Some(status) => format!("Error response from daemon: {}", status.message()),
         None => sentence(error),
     }
@@ -43,16 +47,6 @@ pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
     })
 }
 
-/// Says what helps if the daemon does not know a call.
-pub fn needs_upgrade(status: Status) -> anyhow::Error {
-    match status.code() {
-        Code::Unimplemented => {
-            anyhow::anyhow!("the daemon runs an older release: restart it")
-        }
-        _ => status.into(),
-    }
-}
-
 /// Whether a write was refused because another writer was faster.
 pub fn out_of_sequence(status: &Status) -> bool {
     ErrorReason::of(status) == ErrorReason::VersionConflict
@@ -66,6 +60,13 @@ mod tests {
     #[error("cannot read /x: {source}")]
     struct Holds {
         source: std::io::Error,
+    }
+
+    #[test]
+    fn an_unknown_method_is_blamed_on_an_older_daemon() {
+        let described = |message| describe(&Status::unimplemented(message).into());
+        assert_eq!(described(""), "the daemon runs an older release: restart it");
+        assert_eq!(described("no plugins"), "Error response from daemon: no plugins");
     }
 
     #[test]

@@ -25,6 +25,6 @@ pub mod stack;
 pub mod volume;
 
 pub use client::{Client, NAME_LOOKUP_TIMEOUT, Transport};
-pub use error::{NoDaemon, needs_upgrade, out_of_sequence};
+pub use error::{NoDaemon, out_of_sequence};
 pub use host::Host;
 pub use rollout::convergence::runs;

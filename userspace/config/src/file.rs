@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use shoal_api::text;
 
 use super::sources::File;
-use super::{ConfigError, DEFAULT_FILE, Environment};
+use super::{ConfigError, Environment};
+
+/// Where the configuration file is looked for when nobody names one; it need not exist.
+pub const DEFAULT_FILE: &str = "/etc/shoal/shoal.toml";
 
 /// Reads the file that was named, or the default one where it exists.
 pub(super) fn read(named: Option<&Path>, env: &Environment<'_>) -> Result<File, ConfigError> {

@@ -34,8 +34,7 @@ pub use setting::Setting;
 use sources::Merged;
 pub use sources::{DEFAULT_SOCKET, Flags, SETTINGS};
 
-/// Where the configuration file is looked for when nobody names one; it need not exist.
-pub const DEFAULT_FILE: &str = "/etc/shoal/shoal.toml";
+pub use self::file::DEFAULT_FILE;
 
 /// Where Docker's own packages have the engine listen.
 const DOCKER_SOCKET: &str = "/var/run/docker.sock";

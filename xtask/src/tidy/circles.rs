@@ -55,7 +55,10 @@ fn module_of(path: &str) -> Option<Vec<String>> {
 
 fn read(file: &File, at: &[String]) -> Module {
     // Tests stand last in a file.
-    let code = file.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    let is_module = |rest: &str| rest.lines().next().is_some_and(|it| it.ends_with("mod tests {"));
+    let mut attributes = file.text.match_indices("#[cfg(test)]\n");
+    let tests = attributes.find(|(at, attribute)| is_module(&file.text[at + attribute.len()..]));
+    let code = &file.text[..tests.map_or(file.text.len(), |(at, _)| at)];
     let lines = code.lines().map(|line| line.split("//").next().unwrap_or_default());
     let code = lines.collect::<Vec<_>>().join("\n").replace("pub(in crate::", "pub(");
     let mut module = Module {
@@ -157,7 +160,8 @@ fn definer(path: &[String], modules: &Modules, depth: usize) -> Option<Vec<Strin
     let Some(name) = rest.first() else { return Some(module.to_vec()) };
     match modules[module].brought.get(name) {
         Some(further) if depth < 8 && further != path => {
-            definer(&[further, &rest[1..]].concat(), modules, depth + 1)
+            // What seems to be this module's after all comes from another crate.
+            definer(&[further, &rest[1..]].concat(), modules, depth + 1).filter(|it| it != module)
         }
         _ => Some(module.to_vec()),
     }

@@ -8,7 +8,7 @@ use shoal_api::{
     AddressSpec, Announce, CreateAddressRequest, RemoveAddressRequest, Words as _, address,
     validate,
 };
-use shoal_client::{Client, needs_upgrade};
+use shoal_client::Client;
 use shoal_doctor::floating::Reports;
 use tokio::time::{Instant, sleep};
 
@@ -70,7 +70,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     );
     validate::address_spec(&spec)?;
     let request = CreateAddressRequest { spec: Some(spec) };
-    let created = client.control().await?.create_address(request).await.map_err(needs_upgrade)?;
+    let created = client.control().await?.create_address(request).await?;
     let address = created.into_inner().address.unwrap_or_default();
     say(&format!("{}\n", address.id));
     if args.detach {

@@ -81,7 +81,7 @@ fn warning(ways: &[Way]) -> Option<String> {
         let port = first.rsplit(':').next().unwrap_or_default();
         return Some(format!(
             "Warning: no response to VXLAN probes from {}. This is expected for a node that is \
-             down or runs an older release.\n{}",
+             down.\n{}",
             closed.join(", "),
             firewall::advice(port, "udp")
         ));

@@ -20,21 +20,6 @@ const STALLED: Duration = Duration::from_secs(60);
 /// Nodes that are named at a time.
 const NAMED_MAX: usize = 10;
 
-/// Checks that the request has arrived: a daemon of an older release drops what it does not know.
-///
-/// # Errors
-/// It has not, or what the daemon answered.
-pub async fn confirm(client: &Client, mode: Option<Encrypt>, rotates: bool) -> anyhow::Result<()> {
-    let cluster = client.cluster().await?;
-    let is_on = cluster.spec.is_some_and(|spec| spec.encrypts_all());
-    ensure!(
-        (is_on || mode != Some(Encrypt::All)) && (cluster.encryption.is_some() || !rotates),
-        "nothing is encrypted: a manager runs an older release. Upgrade all nodes, then use \
-         \"shoal update --encrypt all\""
-    );
-    Ok(())
-}
-
 /// Returns when every node that is up does what the cluster's spec says.
 ///
 /// * `rotates` - also waits for a key rotation.

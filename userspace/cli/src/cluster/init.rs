@@ -69,9 +69,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     addrs::tell_of_nat(&answer.addr, &answer.private_addr);
     say(&text(&answer));
     crate::xdp::tell_of_next_boot(client).await;
-    if encrypt == Some(Encrypt::All) {
-        encryption::confirm(client, encrypt, false).await?;
-    }
+    if encrypt == Some(Encrypt::All) {}
     Ok(())
 }
 

@@ -77,7 +77,6 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
         say(&key::unlock_text(&unlock_key::fetch(client).await?));
     }
     if args.spec.encrypt.is_some() || args.rotate_node_keys {
-        encryption::confirm(client, args.spec.encrypt, args.rotate_node_keys).await?;
         if !args.detach {
             encryption::wait(client, args.rotate_node_keys).await?;
         }

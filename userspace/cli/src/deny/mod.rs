@@ -12,7 +12,7 @@ use ipnetwork::IpNetwork;
 use shoal_api::deny_list::Lists;
 use shoal_api::limits::MOST_DENIED;
 use shoal_api::{UpdateDenyListRequest, deny_list, suggest, text};
-use shoal_client::{Client, needs_upgrade};
+use shoal_client::Client;
 use shoal_terminal::listing::{Listing, Output};
 
 use crate::{say, sentence, warn};
@@ -215,7 +215,7 @@ pub async fn update(
     let (mut control, mut counts) = (client.control().await?, (0, 0));
     for request in requests.into_values() {
         let request = UpdateDenyListRequest { list: list.into(), ..request };
-        let done = control.update_deny_list(request).await.map_err(needs_upgrade);
+        let done = control.update_deny_list(request).await.map_err(anyhow::Error::from);
         let done = match counts {
             (0, 0) => done,
             _ => done.context("the list was only partially updated: run the command again"),

@@ -11,8 +11,10 @@ use shoal_docker_model::human::{ago, now_ns, rfc3339};
 use shoal_docker_model::time;
 use shoal_terminal::listing::{Listing, Output};
 
-use super::SHORT;
 use crate::{Usage, say};
+
+/// Digits of an image's id that people are shown.
+pub(super) const SHORT: usize = 12;
 
 /// Flags of `shoal image ls`.
 #[derive(clap::Args)]

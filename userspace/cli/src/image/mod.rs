@@ -47,9 +47,6 @@ pub enum Verb {
     Prune(prune::Args),
 }
 
-/// Digits of an image's id that people are shown.
-const SHORT: usize = 12;
-
 /// Does what the verb says.
 ///
 /// # Errors

@@ -12,7 +12,7 @@ use shoal_api::{LayerProgress, LayerStage, PullImageRequest, PullProgress, Refer
 use shoal_client::Client;
 use shoal_docker_model::human::size;
 
-use super::SHORT;
+use super::ls::SHORT;
 use crate::{Usage, login, say};
 
 /// Flags and argument of `shoal image pull`.

@@ -7,7 +7,7 @@ use shoal_api::{Cluster, DATA_PATH_PORT, LocalState, Node, duration};
 use shoal_docker_model::document;
 use shoal_docker_model::human::rfc3339;
 
-use super::View;
+use super::view::View;
 
 /// A cluster's settings with the defaults of those that nobody set (specs.proto, objects.proto).
 pub(super) struct Settings {

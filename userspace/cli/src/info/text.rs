@@ -7,7 +7,7 @@ use shoal_api::{Cluster, LocalState, Node};
 use shoal_docker_model::document::Roots;
 use shoal_docker_model::human::{duration, rfc3339};
 
-use super::View;
+use super::view::View;
 
 pub(super) fn text(view: &View) -> String {
     let mut text = String::new();

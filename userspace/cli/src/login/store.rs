@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 use shoal_api::{CheckLoginRequest, Reference, text};
-use shoal_client::{Client, needs_upgrade};
+use shoal_client::Client;
 
 use super::{Auth, NONE_THERE, directory, host, key_of, parse, read, run_helper};
 use crate::cluster::key;
@@ -82,7 +82,7 @@ pub async fn log_in(client: &Client, args: LoginArgs) -> Result<()> {
     let registry_auth =
         auth.options(key_of(registry)).context("the username is empty")?.registry_auth;
     let request = CheckLoginRequest { registry: registry.clone(), registry_auth };
-    client.images().await?.check_login(request).await.map_err(needs_upgrade)?;
+    client.images().await?.check_login(request).await?;
     replace(key_of(registry), Some(&auth))?;
     say("Login Succeeded\n");
     Ok(())

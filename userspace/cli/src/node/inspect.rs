@@ -5,7 +5,8 @@ use shoal_api::Node;
 use shoal_client::Client;
 use shoal_docker_model::document::Roots;
 
-use super::{View, pretty};
+use super::pretty;
+use super::view::View;
 use crate::inspect::{self, Style};
 use crate::{say, xdp};
 

@@ -8,7 +8,7 @@ use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{capitalized, natural};
 use shoal_terminal::listing::{Format, Listing, Output};
 
-use super::View;
+use super::view::View;
 use crate::say;
 
 /// Flags of `shoal node ls`.

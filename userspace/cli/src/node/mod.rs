@@ -6,13 +6,15 @@ mod inspect;
 mod ls;
 mod pretty;
 mod update;
+mod view;
 
 use clap::Subcommand;
-use shoal_api::{ListNodesResponse, Node, NodeRole, RemoveNodeRequest};
+use shoal_api::{Node, NodeRole, RemoveNodeRequest};
 use shoal_client::Client;
 use shoal_docker_model::document::Managers;
-use shoal_docker_model::resolve::{ResolveError, resolve};
+use shoal_docker_model::resolve::resolve;
 
+use self::view::View;
 use crate::{say, sentence, task};
 
 /// Verbs of `shoal node`.
@@ -70,26 +72,6 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Promote { nodes } => update::change_role(client, &nodes, NodeRole::Manager).await,
         Verb::Demote { nodes } => update::change_role(client, &nodes, NodeRole::Worker).await,
         Verb::Rm { force, nodes } => rm(client, &nodes, force).await,
-    }
-}
-
-/// The nodes, and which of them this one is.
-struct View {
-    nodes: Vec<Node>,
-    managers: Managers,
-    own: String,
-}
-
-impl View {
-    async fn read(client: &Client) -> anyhow::Result<Self> {
-        let ListNodesResponse { nodes, leader_id, reachable } = client.list_nodes().await?;
-        let own = client.info().await?.node_id;
-        Ok(Self { nodes, managers: Managers { leader: leader_id, reachable }, own })
-    }
-
-    /// The node that a word means.
-    fn find(&self, word: &str) -> Result<&Node, ResolveError> {
-        resolve(if word == "self" { &self.own } else { word }, &self.nodes)
     }
 }
 

@@ -5,7 +5,8 @@ use shoal_api::{NodeAvailability, NodeRole, NodeSpec, UpdateNodeRequest, balanci
 use shoal_client::{Client, out_of_sequence};
 use tokio::time::timeout;
 
-use super::{View, bound_tasks};
+use super::bound_tasks;
+use super::view::View;
 use crate::cluster::Availability;
 use crate::{Usage, say, warn};
 

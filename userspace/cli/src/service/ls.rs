@@ -54,43 +54,9 @@ const MODES: &[&str] = &["replicated", "global", "replicated-job", "global-job"]
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let filters = Filters::new(&args.filter, FILTERS)?;
     filters.words("mode", MODES)?;
-    let (services, mut statuses) = client.services_with_status().await?;
-    if statuses.len() != services.len() {
-        // A manager of an older release does not count.
-        let (tasks, nodes) = (client.tasks().await?, client.nodes().await?);
-        statuses = services.iter().map(|service| count(service, &tasks, &nodes)).collect();
-    }
+    let (services, statuses) = client.services_with_status().await?;
     say(&render(services, &statuses, &filters, &args.output, now_ns()));
     Ok(())
-}
-
-/// Counts a service's tasks; what a lost node last said of its tasks is not known to hold.
-fn count(service: &Service, tasks: &[Task], nodes: &[Node]) -> ServiceStatus {
-    let down: BTreeSet<&str> = nodes
-        .iter()
-        .filter(|node| node.state() == NodeState::Down)
-        .map(|node| node.id.as_str())
-        .collect();
-    let own = || tasks.iter().filter(|task| task.service_id == service.id);
-    let runs = |task: &&Task| shoal_client::runs(task) && !down.contains(task.node_id.as_str());
-    let now = |task: &&Task| task.job_iteration == service.job_iteration();
-    let wanted = own()
-        .filter(|task| task.desired_state() <= TaskState::Complete && !task.state().is_terminal());
-    let count = |tasks: usize| tasks as u64;
-    ServiceStatus {
-        service_id: service.id.clone(),
-        backends: None,
-        crash_loop_at_ns: 0,
-        running_tasks: count(own().filter(runs).count()),
-        desired_tasks: match service.mode() {
-            ServiceMode::Replicated => service.replicas(),
-            _ => count(wanted.filter(now).count()),
-        },
-        completed_tasks: match service.mode().is_job() {
-            true => count(own().filter(now).filter(|t| t.state() == TaskState::Complete).count()),
-            false => 0,
-        },
-    }
 }
 
 fn render(
@@ -256,36 +222,5 @@ eeeeeeeeeeee   e         global job       1/2 (1/3 completed)    rootfs:/
         assert_eq!(names(&["id=dd"]), ["d"]);
         assert_eq!(names(&["label=tier=e"]), ["e"]);
         assert_eq!(names(&["label=tier=none"]), Vec::<String>::new());
-    }
-
-    #[test]
-    fn running_tasks_on_nodes_that_are_not_down_count() {
-        let task = |node: &str, state: TaskState| Task {
-            service_id: "a".repeat(25),
-            node_id: node.into(),
-            status: Some(TaskStatus { state: state.into(), ..TaskStatus::default() }),
-            desired_state: TaskState::Running.into(),
-            ..Task::default()
-        };
-        let tasks = [
-            task("n1", TaskState::Running),
-            task("n2", TaskState::Running),
-            task("n1", TaskState::Starting),
-        ];
-        let down = Node {
-            id: "n2".into(),
-            status: Some(NodeStatus { state: NodeState::Down.into(), ..NodeStatus::default() }),
-            ..Node::default()
-        };
-        let of = |mode| count(&service("a", mode), &tasks, std::slice::from_ref(&down));
-        let replicated = of(ServiceMode::Replicated);
-        assert_eq!((replicated.running_tasks, replicated.desired_tasks), (1, 3));
-        assert_eq!(of(ServiceMode::Global).desired_tasks, 3);
-        let mut job = service("a", ServiceMode::ReplicatedJob);
-        job.job_status = Some(JobStatus { iteration: 1, ..JobStatus::default() });
-        let done = Task { job_iteration: 1, ..task("n1", TaskState::Complete) };
-        let old = task("n1", TaskState::Complete);
-        let job = count(&job, &[done, old], &[]);
-        assert_eq!((job.completed_tasks, job.desired_tasks), (1, 0));
     }
 }

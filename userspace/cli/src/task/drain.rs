@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use shoal_api::access::hostnames;
 use shoal_api::{NodeState, TaskState, UpdateTaskRequest};
+use shoal_client::Client;
 use shoal_client::propagation::unconfirmed;
-use shoal_client::{Client, needs_upgrade};
 use shoal_docker_model::resolve::resolve;
 
 use crate::each::each;
@@ -32,7 +32,7 @@ pub(super) async fn run(client: &Client, args: Args, drained: bool) -> anyhow::R
     });
     each(&args.tasks, async |word| {
         let request = UpdateTaskRequest { task_id: resolve(word, &tasks)?.id.clone(), drained };
-        control.clone().update_task(request).await.map_err(needs_upgrade)?;
+        control.clone().update_task(request).await?;
         Ok(())
     })
     .await?;

@@ -6,8 +6,8 @@ use anyhow::{Result, bail};
 use shoal_api::{
     NodeState, Service, SlotAction, Task, TaskState, UpdateSlotRequest, defaults::UPDATE_MONITOR,
 };
+use shoal_client::Client;
 use shoal_client::runs;
-use shoal_client::{Client, needs_upgrade};
 use shoal_docker_model::resolve::resolve;
 use tokio::time::{Instant, sleep};
 
@@ -101,7 +101,7 @@ impl<'a> Slot<'a> {
         let before = self.tasks().await?;
         let (service_id, slot) = (self.service_id.clone(), self.number);
         let request = UpdateSlotRequest { service_id, slot, action: action.into(), force };
-        self.client.control().await?.update_slot(request).await.map_err(needs_upgrade)?;
+        self.client.control().await?.update_slot(request).await?;
         Ok(before)
     }
 

@@ -7,7 +7,7 @@ use shoal_client::Client;
 use shoal_terminal::listing::{Format, short};
 use shoal_terminal::output::json_line;
 
-use super::Nodes;
+use super::nodes::Nodes;
 use crate::{doctor, say};
 
 /// Prints the way.

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use shoal_api::{PacketEnds, TraceEvent};
 use shoal_docker_model::human::rfc3339;
 
-use super::Nodes;
+use super::nodes::Nodes;
 
 /// What stands above the lines.
 pub const HEADER: &str = "TIME             HOOK         PACKET\n";

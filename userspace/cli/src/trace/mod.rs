@@ -6,19 +6,19 @@
 
 mod explain;
 mod line;
+mod nodes;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::bail;
 use ipnetwork::IpNetwork;
-use shoal_api::{LocalState, NodeRole, TraceRequest, escape};
-use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
+use shoal_api::{TraceRequest, escape};
+use shoal_client::Client;
 use shoal_terminal::listing::{Format, short};
 use shoal_terminal::output::json_line;
-use tokio::time::timeout;
 
 use self::line::{HEADER, json, text};
+pub use self::nodes::Nodes;
 use super::{Usage, say};
 
 /// Flags of `shoal trace`.
@@ -119,30 +119,6 @@ fn end(text: &str) -> Result<(String, u16), Usage> {
         ))
     })?;
     Ok((network.to_string(), 0))
-}
-
-/// Nodes' names by id, where this node can ask for them.
-#[derive(Default)]
-pub struct Nodes(BTreeMap<String, String>);
-
-impl Nodes {
-    /// # Errors
-    /// What the daemon answered about itself.
-    pub async fn read(client: &Client) -> anyhow::Result<Self> {
-        let info = client.info().await?;
-        if info.state() != LocalState::Active || info.role() != NodeRole::Manager {
-            return Ok(Self([(info.node_id, info.name)].into()));
-        }
-        // Packets are there to be seen also without a leader, and ids will do.
-        let nodes = timeout(NAME_LOOKUP_TIMEOUT, client.nodes()).await.unwrap_or(Ok(Vec::new()));
-        let nodes = nodes.unwrap_or_default();
-        Ok(Self(nodes.into_iter().map(|it| (it.id.clone(), it.hostname().to_owned())).collect()))
-    }
-
-    /// Its name, or the short id of one without.
-    pub fn name(&self, id: &str) -> String {
-        self.0.get(id).cloned().unwrap_or_else(|| short(id))
-    }
 }
 
 #[cfg(test)]

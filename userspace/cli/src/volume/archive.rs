@@ -96,7 +96,7 @@ pub async fn import(client: &Client, args: ImportArgs) -> Result<()> {
     upload(node, volume, args.replace, chunks).await?;
     say(&format!("Imported {name} on {}\n", node.name));
     if inventory.on_manager {
-        // Older managers have no record, and without quorum the node's report has to do.
+        // Without quorum, the node's report has to do.
         timeout(VIEW_TIMEOUT, super::copies::note_import(client, name, &node.id)).await.ok();
     }
     Ok(())

@@ -7,14 +7,13 @@ use shoal_api::{ListVolumeLocationsRequest, Node, UpdateVolumeLocationRequest, V
 use shoal_docker_model::resolve::resolve;
 
 use crate::client::Client;
-use crate::error::needs_upgrade;
 
 /// The copies of these volumes; without a name, of all.
 pub async fn list(client: &Client, names: &[&str]) -> Result<Vec<VolumeLocation>> {
     let request =
         ListVolumeLocationsRequest { names: names.iter().map(|it| (*it).to_owned()).collect() };
     let response = client.control().await?.list_volume_locations(request).await;
-    Ok(response.map_err(needs_upgrade)?.into_inner().locations)
+    Ok(response?.into_inner().locations)
 }
 
 /// Changes a node's copy, and returns all copies that were changed.
@@ -27,7 +26,7 @@ pub async fn update(
     let (name, node_id, action) = (name.to_owned(), node_id.to_owned(), Some(action));
     let request = UpdateVolumeLocationRequest { name, node_id, action };
     let response = client.control().await?.update_volume_location(request).await;
-    Ok(response.map_err(needs_upgrade)?.into_inner().locations)
+    Ok(response?.into_inner().locations)
 }
 
 /// Of one volume's copies, those that services are bound to, or else the current ones.

@@ -83,7 +83,7 @@ impl ProxyBroker {
         let _place = Place(self, id.clone());
         if !self.0.lock().listeners.tell(node_id, ProxyConnection { id }) {
             return Err(Status::not_found(format!(
-                "node {node_id} is not connected: it is down, or runs an older release"
+                "node {node_id} is not connected: it is down, or its daemon is starting"
             )));
         }
         let came = timeout(CONNECT_BACK_TIMEOUT, coming).await;

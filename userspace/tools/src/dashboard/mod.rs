@@ -23,7 +23,7 @@ use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::json;
 use shoal_api::SummaryRequest;
-use shoal_client::{Client, needs_upgrade};
+use shoal_client::Client;
 use shoal_terminal::{say, sentence};
 use tokio::net::TcpListener;
 
@@ -68,7 +68,7 @@ pub struct Args {
 /// This node is no manager, or the port is taken.
 pub async fn run(client: Client, args: Args) -> anyhow::Result<()> {
     // Without a quorum the page says so itself.
-    client.control().await?.summary(SummaryRequest {}).await.map_err(needs_upgrade)?;
+    client.control().await?.summary(SummaryRequest {}).await?;
     let wanted = SocketAddr::from(([127, 0, 0, 1], args.port.unwrap_or(0)));
     let listener = TcpListener::bind(wanted).await;
     let listener =

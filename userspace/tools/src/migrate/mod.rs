@@ -35,6 +35,7 @@ use anyhow::Result;
 use shoal_terminal::say;
 
 use self::notes::Notes;
+use self::objects::File;
 use self::swarm::Swarm;
 
 /// Flags and arguments of `shoal migrate`.
@@ -47,9 +48,6 @@ pub struct Args {
     #[arg(value_name = "DIRECTORY", default_value = "swarm")]
     pub directory: PathBuf,
 }
-
-/// A file to write, by its path in the directory.
-type File = (String, Vec<u8>);
 
 /// Writes the files.
 ///

@@ -8,7 +8,6 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 use shoal_api::escape::file_name;
 
-use super::File;
 use super::fields::{Fields, compact};
 use super::notes::Notes;
 use super::swarm::{Swarm, attachments, is_predefined, items, name_of, stack_of, text};
@@ -135,3 +134,6 @@ pub fn without(map: &Value, keys: &[&str]) -> Option<Map<String, Value>> {
     map.retain(|key, _| !keys.contains(&key.as_str()));
     Some(map)
 }
+
+/// A file to write, by its path in the directory.
+pub(super) type File = (String, Vec<u8>);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 
-use super::File;
+use super::objects::File;
 use super::objects::SECRETS;
 
 /// Creates the directory, its files, and the directory for the user's copies of the secrets.

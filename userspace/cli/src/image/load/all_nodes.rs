@@ -14,7 +14,7 @@ use shoal_client::node::NodeApi;
 use shoal_client::node::images::{Chunk, load};
 use tokio::sync::mpsc;
 
-use super::Archive;
+use super::archive::Archive;
 use crate::{say, sentence};
 
 /// Loads it wherever a node is up, and tells for each what came of it.

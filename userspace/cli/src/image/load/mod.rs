@@ -1,38 +1,19 @@
 //! `shoal image load`: an archive on its way to the daemon.
 
 mod all_nodes;
+mod archive;
 
-use std::io::{self, IsTerminal as _, Write as _};
-use std::path::PathBuf;
+use std::io::{IsTerminal as _, Write as _};
 
 use anyhow::Context as _;
-use indicatif::{ProgressBar, ProgressStyle};
 use shoal_api::{LoadImagesPiece, LoadedImage};
 use shoal_client::Client;
-use tokio::io::{AsyncRead, AsyncReadExt as _, DuplexStream};
-use tokio::task::JoinHandle;
+use tokio::io::AsyncReadExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::io::SyncIoBridge;
 
-use crate::{Usage, say};
-
-/// Bytes of one piece.
-const PIECE: usize = 256 << 10;
-
-/// Flags of `shoal image load`.
-#[derive(clap::Args)]
-pub struct Args {
-    /// Read from a file or an OCI layout directory instead of standard input.
-    #[arg(short, long, value_name = "PATH")]
-    input: Option<PathBuf>,
-    /// Load the images on every node. An image that is in no registry must be on each node that may
-    /// run its tasks.
-    #[arg(long)]
-    all_nodes: bool,
-    /// Print only the loaded images.
-    #[arg(short, long)]
-    quiet: bool,
-}
+use self::archive::Archive;
+pub use self::archive::Args;
+use crate::say;
 
 /// Sends the archive and tells what was in it.
 ///
@@ -58,72 +39,6 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let (loaded, ()) = tokio::try_join!(loading, reading)?;
     say(&loaded.images.iter().map(told).collect::<String>());
     Ok(())
-}
-
-/// What is loaded, and how much of it was read.
-struct Archive {
-    reader: Box<dyn AsyncRead + Send + Unpin>,
-    name: PathBuf,
-    packing: Option<JoinHandle<io::Result<()>>>,
-    bar: ProgressBar,
-}
-
-impl Archive {
-    async fn open(args: &Args) -> anyhow::Result<Self> {
-        let (mut packing, mut size) = (None, None);
-        let (reader, name): (Box<dyn AsyncRead + Send + Unpin>, _) = match &args.input {
-            Some(path) if path.is_dir() => {
-                let (archive, packed) = pack(path.clone());
-                packing = Some(packed);
-                (Box::new(archive), path.clone())
-            }
-            Some(path) => {
-                let file = tokio::fs::File::open(path).await;
-                let file = file.with_context(|| format!("open {}", path.display()))?;
-                size = file.metadata().await.ok().map(|file| file.len()).filter(|size| *size > 0);
-                (Box::new(file), path.clone())
-            }
-            None if io::stdin().is_terminal() => {
-                return Err(Usage("requested load from stdin, but stdin is empty".into()).into());
-            }
-            None => (Box::new(tokio::io::stdin()), "standard input".into()),
-        };
-        // Drawn on standard error, where that is a terminal.
-        let bar = if args.quiet { ProgressBar::hidden() } else { ProgressBar::no_length() };
-        let template = if size.is_some() { "{bytes}/{total_bytes}" } else { "{bytes}" };
-        let style = ProgressStyle::with_template(template).expect("the template is well formed");
-        let bar = bar.with_style(style);
-        size.into_iter().for_each(|size| bar.set_length(size));
-        Ok(Self { reader, name, packing, bar })
-    }
-
-    /// The next piece; `None` behind the last one.
-    async fn next(&mut self) -> anyhow::Result<Option<Vec<u8>>> {
-        let read = || format!("read {}", self.name.display());
-        let mut data = vec![0; PIECE];
-        let length = self.reader.read(&mut data).await.with_context(read)?;
-        data.truncate(length);
-        self.bar.inc(length as u64);
-        if length > 0 {
-            return Ok(Some(data));
-        }
-        self.bar.finish_and_clear();
-        if let Some(packed) = self.packing.take() {
-            packed.await?.with_context(read)?;
-        }
-        Ok(None)
-    }
-}
-
-/// A directory's files as an archive, which is written while it is read, and what came of that.
-fn pack(directory: PathBuf) -> (DuplexStream, JoinHandle<io::Result<()>>) {
-    let (archive, end) = tokio::io::duplex(PIECE);
-    let packed = tokio::task::spawn_blocking(move || {
-        let mut archive = tar::Builder::new(SyncIoBridge::new(end));
-        archive.append_dir_all("", directory)?;
-        archive.into_inner()?.flush()
-    });
-    (archive, packed)
 }
 
 fn told(image: &LoadedImage) -> String {

@@ -12,7 +12,7 @@ use axum::response::Response;
 use serde_json::{Map, Value, json};
 use shoal_api::{EngineNetworks, NetworkAttachmentConfig};
 
-use super::{endpoints, part};
+use super::request::{endpoints, part};
 use crate::body::whole;
 use crate::engine::Engine;
 use crate::error::Error;

@@ -6,6 +6,7 @@
 
 mod local_networks;
 mod reads;
+mod request;
 
 use std::time::Duration;
 
@@ -25,6 +26,7 @@ use shoal_docker_model::IsSet as _;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
+use self::request::{endpoints, part};
 use super::absent::absent;
 use crate::body::whole;
 use crate::daemon::Daemon;
@@ -132,12 +134,6 @@ async fn prepare(
     }
 }
 
-/// What a request says of each of its networks.
-fn endpoints(asked: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
-    let endpoints = asked.get("NetworkingConfig").and_then(|it| it["EndpointsConfig"].as_object());
-    endpoints.into_iter().flatten()
-}
-
 /// The networks that the container is to have, apart from those that every engine has.
 fn networks(asked: &Map<String, Value>) -> Vec<NetworkAttachmentConfig> {
     let mode = asked.get("HostConfig").and_then(|host| host["NetworkMode"].as_str());
@@ -220,15 +216,6 @@ fn begin_with(
     }
     mounts.as_array_mut().expect("it is one").extend(prepared.mounts.into_iter().map(mount));
     Ok(())
-}
-
-/// An object in an object; what is none is replaced by one.
-fn part<'a>(of: &'a mut Map<String, Value>, name: &str) -> &'a mut Map<String, Value> {
-    let value = of.entry(name).or_insert_with(|| json!({}));
-    if !value.is_object() {
-        *value = json!({});
-    }
-    value.as_object_mut().expect("it is one")
 }
 
 async fn connect(
