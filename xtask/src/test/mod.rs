@@ -9,28 +9,27 @@ mod default;
 mod former;
 mod history;
 mod junit;
+mod needs;
 mod passed;
 mod suites;
 mod summary;
 
-use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::thread::available_parallelism;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::builder::PossibleValuesParser;
-use shoal_tests::lab::cloud::{self, Cloud};
 
 use self::changed::Reached;
 use self::history::SHARES;
+use self::needs::Needs;
 use self::passed::Inputs;
-use self::suites::{Needs, SUITES, Suite, When};
+use self::suites::{SUITES, Suite, When};
 use self::summary::{Outcome, Summary};
-use crate::arch::Arch;
 use crate::setup::pinned;
 use crate::shell::{is_root, like_cargo, root, target};
-use crate::{build, dist, setup};
+use crate::{build, setup};
 
 /// Which tests. Without any argument, the default tier.
 #[derive(clap::Args, Default, PartialEq)]
@@ -64,16 +63,23 @@ pub struct Args {
 /// Jobs of the nightly workflow. One could not run all suites within its six hours.
 const SHARDS: u8 = 6;
 
+const NO_TEST: &str = "none()";
+
 /// Suites that would be reached whole by any change, were they chosen by their crates.
 const USE_EVERY_CRATE: [&str; 4] = ["cluster", "xdp", "docker", "chaos"];
 
-/// Which tests of a suite run.
-#[derive(Debug, PartialEq, Eq)]
-struct Selection {
-    /// A nextest filter.
-    tests: String,
-    /// Besides those, this share of the tests of this filter.
-    rotating: Option<(u8, String)>,
+/// Which tests of a suite's profile run.
+enum Selection {
+    Whole,
+    /// Those that the profile `core` has too.
+    Core,
+    /// Those of a nextest filter.
+    Only(String),
+    /// All that the default tier has not run, but of those of `rotating` only the core and a share.
+    Share {
+        share: u8,
+        rotating: &'static str,
+    },
 }
 
 /// Runs the suites in their order. The check stops at the first that fails.
@@ -98,10 +104,8 @@ pub fn run(args: &Args) -> Result<ExitCode> {
             Ok(selection) => {
                 // Before the run: a file that is edited meanwhile has not been tested.
                 let inputs = inputs(suite, &root()).filter(|_| args.filter.is_none());
-                let share = selection.rotating.as_ref().map(|(share, _)| *share);
-                if summary.run(suite.name, share, || run_suite(suite, &selection, args, &shoal))
-                    && is_root()
-                {
+                let run = || run_suite(suite, &selection, args, &shoal);
+                if summary.run(suite.name, selection.share(), run) && is_root() {
                     inputs.iter().try_for_each(Inputs::record)?;
                 }
             }
@@ -133,7 +137,7 @@ pub fn install_for_check() -> Result<()> {
     setup::for_test()?;
     pinned::nextest()?;
     let mut due = SUITES.iter().filter(|it| select(it, &Args::default(), None, &root()).is_ok());
-    due.try_for_each(|suite| install(suite.needs))
+    due.try_for_each(|suite| needs::install(suite.needs))
 }
 
 /// What runs of a suite, or why nothing does.
@@ -143,50 +147,49 @@ fn select(
     reached: Option<&Reached>,
     checkout: &Path,
 ) -> Result<Selection, String> {
-    let of = |tests: &str| format!("({}) & ({tests})", suite.tests);
-    let only = |tests: &str| Ok(Selection { tests: of(tests), rotating: None });
     let mut shards = SUITES.iter().zip((1..=SHARDS).cycle());
     let shard = shards.find_map(|(it, shard)| (it.name == suite.name).then_some(shard));
     if args.shard.is_some() && args.shard != shard {
         return Err("another shard has it".to_owned());
     }
     if args.all || args.names(suite) {
-        return if suite.needs == Needs::Clouds { only(&suites::core()) } else { only("all()") };
+        return Ok(if suite.needs == Needs::Clouds { Selection::Core } else { Selection::Whole });
     }
     let on_request = || format!("`--suites {}` or `--all` runs it", suite.name);
-    let covered = default::covered(suite.name);
     match (suite.when, reached) {
         _ if !args.suites.is_empty() => Err("not asked for".to_owned()),
         (When::OnRequest, _) | (When::Changed(_), Some(_)) => Err(on_request()),
-        (_, Some(reached)) => only(&reached.filter(USE_EVERY_CRATE.contains(&suite.name))),
+        (_, Some(reached)) => {
+            Ok(Selection::Only(reached.filter(USE_EVERY_CRATE.contains(&suite.name))))
+        }
         (When::Changed(_), None) if inputs(suite, checkout).is_some_and(|it| it.have_passed()) => {
             Err(format!("it has passed with these inputs; {}", on_request()))
         }
-        _ if args.filter.is_some() => only("all()"),
-        _ if covered == "all()" => Err("the default tier has all of it".to_owned()),
-        (When::Rotating(rotating), None) => {
-            let rotating = format!("({rotating}) - {} - ({covered})", suites::core());
-            let share = args.share.unwrap_or_else(|| history::share(checkout));
-            let tests = of(&format!("not ({rotating} | {covered})"));
-            Ok(Selection { tests, rotating: Some((share, of(&rotating))) })
+        _ if args.filter.is_some() => Ok(Selection::Whole),
+        _ if default::covered(suite.name) == "all()" => {
+            Err("the default tier has all of it".to_owned())
         }
-        _ => only("all()"),
+        (When::Rotating(rotating), None) => {
+            let share = args.share.unwrap_or_else(|| history::share(checkout));
+            Ok(Selection::Share { share, rotating })
+        }
+        _ => Ok(Selection::Whole),
     }
 }
 
 fn run_suite(suite: &Suite, selection: &Selection, args: &Args, shoal: &Path) -> Result<Outcome> {
-    ensure!(is_root() || !suite.needs_root, "it needs root; `--suites unit` runs without");
+    ensure!(is_root() || !suite.needs_root(), "it needs root; `--suites unit` runs without");
     let mut outcome = Outcome::default();
-    let variants = prepare(suite.needs)?;
+    let variants = needs::prepare(suite.needs)?;
     let (tests, threads) = (selection.filter(suite)?, threads(suite.tests_per_cpu));
     for variables in variants {
-        let mut nextest = nextest("run", suite)?;
+        let mut nextest = nextest("run", suite.name, suite)?;
         nextest.args(["--no-fail-fast", "--no-tests", "pass"]);
         nextest.args(["--test-threads", &threads.to_string(), "-E", &tests]).args(&args.filter);
         prepare_environment(&mut nextest, Some(shoal));
         nextest.envs(variables).envs(args.all.then_some(("SHOAL_FULL_LOAD", "1")));
         // As `.config/nextest.toml` says. Tests that do not build would leave the last run's.
-        let junit = target().join("nextest/default/junit.xml");
+        let junit = target().join("nextest").join(suite.name).join("junit.xml");
         std::fs::remove_file(&junit).ok();
         outcome.has_failed |= !nextest.status().context("cannot run cargo nextest")?.success();
         let report = std::fs::read_to_string(&junit).context("the tests do not build")?;
@@ -196,14 +199,14 @@ fn run_suite(suite: &Suite, selection: &Selection, args: &Args, shoal: &Path) ->
         eprintln!("{seconds:6.1} s  {name}");
     }
     let is_narrowed = args.changed.is_some() || args.filter.is_some();
-    ensure!(is_narrowed || !outcome.report.is_empty(), "its filter in suites.rs matches no test");
+    ensure!(is_narrowed || !outcome.report.is_empty(), "its profile selects no test");
     Ok(outcome)
 }
 
 /// With the whole workspace, so that all suites build with the same features.
-fn nextest(verb: &str, suite: &Suite) -> Result<Command> {
+fn nextest(verb: &str, profile: &str, suite: &Suite) -> Result<Command> {
     let mut nextest = like_cargo(pinned::nextest()?);
-    nextest.args(["nextest", verb, "--workspace"]);
+    nextest.args(["nextest", verb, "--workspace", "--profile", profile]);
     nextest.args(suite.binaries.iter().flat_map(|binary| ["--test", binary]));
     Ok(nextest)
 }
@@ -221,82 +224,40 @@ fn threads(tests_per_cpu: usize) -> usize {
 }
 
 impl Selection {
-    /// All in one filter. nextest can partition a run only as a whole, and a second run would leave
-    /// CPUs idle at the end of the first, so the share's tests are named.
+    fn share(&self) -> Option<u8> {
+        if let Self::Share { share, .. } = self { Some(*share) } else { None }
+    }
+
+    /// The filter that narrows the suite's profile.
     fn filter(&self, suite: &Suite) -> Result<String> {
-        let Some((share, rotating)) = &self.rotating else { return Ok(self.tests.clone()) };
-        let mut list = nextest("list", suite)?;
-        list.args(["--message-format", "oneline"]);
-        list.args(["-E", rotating, &format!("--partition=count:{share}/{SHARES}")]);
-        let listed = list.stderr(Stdio::inherit()).output().context("cannot run cargo nextest")?;
-        ensure!(listed.status.success(), "the tests do not build");
-        let listed = String::from_utf8(listed.stdout)?;
-        ensure!(!listed.trim().is_empty(), "its rotating filter in suites.rs matches no test");
-        listed.lines().try_fold(self.tests.clone(), |filter, line| {
-            let (binary, test) =
-                line.split_once(' ').with_context(|| format!("no test: {line}"))?;
-            Ok(format!("{filter} | binary_id(={binary}) & test(={test})"))
+        Ok(match self {
+            Self::Whole => "all()".to_owned(),
+            Self::Core => listed("core", suite, &[])?,
+            Self::Only(tests) => tests.clone(),
+            // nextest can partition a run only as a whole, and a second run would leave CPUs idle
+            // at the end of the first, so the share's tests are named.
+            Self::Share { share, rotating } => {
+                let (core, covered) = (listed("core", suite, &[])?, default::covered(suite.name));
+                let rotating = format!("({rotating}) - ({core}) - ({covered})");
+                let partition = format!("--partition=count:{share}/{SHARES}");
+                let share = listed(suite.name, suite, &["-E", &rotating, &partition])?;
+                ensure!(share != NO_TEST, "its rotating filter in suites.rs matches no test");
+                format!("not ({rotating} | {covered}) | {share}")
+            }
         })
     }
 }
 
-/// Installs what a suite needs and the checkout does not build.
-fn install(needs: Needs) -> Result<()> {
-    if !matches!(needs, Needs::Lab | Needs::UnitTools | Needs::Chaos) {
-        setup::for_test()?;
-    }
-    match needs {
-        Needs::Lab => setup::for_lab(),
-        Needs::UnitTools => setup::for_unit_tests(),
-        Needs::Chaos => setup::for_chaos(),
-        Needs::Tools
-        | Needs::NativeXdp
-        | Needs::Containers
-        | Needs::Clouds
-        | Needs::FormerReleases => Ok(()),
-        Needs::Examples => setup::for_examples(),
-        Needs::NewestClients => setup::docker_clients().map(drop),
-        Needs::Dist => setup::for_dist_tests(),
-        Needs::Monitoring => setup::for_monitoring(),
-        Needs::Package => setup::for_package(),
-        Needs::Machines { .. } => setup::for_machines(),
-        Needs::Kernels => setup::for_kernels().and_then(|()| setup::debian_root()),
-    }
-}
-
-/// Makes what a suite needs. The suite runs once for each set of variables in the result.
-fn prepare(needs: Needs) -> Result<Vec<Vec<(&'static str, OsString)>>> {
-    install(needs)?;
-    let native_xdp = ("SHOAL_XDP", OsString::from("native"));
-    match needs {
-        Needs::Lab | Needs::UnitTools | Needs::Chaos | Needs::Tools | Needs::Monitoring => {}
-        Needs::NativeXdp => return Ok(vec![vec![native_xdp]]),
-        Needs::Containers => return Ok(vec![vec![("SHOAL_RUNTIME", "docker".into())]]),
-        Needs::Clouds => {
-            return Ok(Cloud::ALL.map(|it| vec![(cloud::VARIABLE, it.name().into())]).into());
-        }
-        Needs::Examples => return Ok(vec![vec![("SHOAL_TRAEFIK", setup::traefik()?.into())]]),
-        Needs::NewestClients => {
-            let mut path = setup::docker_clients()?.into_os_string();
-            path.extend([OsString::from(":"), std::env::var_os("PATH").unwrap_or_default()]);
-            return Ok(vec![vec![("PATH", path), ("SHOAL_NEWEST_CLIENTS", "1".into())]]);
-        }
-        Needs::Package | Needs::Kernels => dist::for_test(false)?,
-        Needs::Machines { release } => dist::for_test(release)?,
-        Needs::Dist => {
-            dist::make(&Arch::ALL)?;
-            return Ok(vec![vec![("SHOAL_ARM64_CASES", dist::packet_cases(Arch::Arm64)?.into())]]);
-        }
-        Needs::FormerReleases => {
-            let mut variants = Vec::new();
-            for release in former::RELEASES {
-                let former = ("SHOAL_FORMER", OsString::from(former::shoal(release)?));
-                variants.extend([vec![former.clone()], vec![former, native_xdp.clone()]]);
-            }
-            return Ok(variants);
-        }
-    }
-    Ok(vec![Vec::new()])
+/// A filter that names each test that a profile selects in a suite's executables.
+fn listed(profile: &str, suite: &Suite, args: &[&str]) -> Result<String> {
+    let mut list = nextest("list", profile, suite)?;
+    list.args(["--message-format", "oneline"]).args(args);
+    let listed = list.stderr(Stdio::inherit()).output().context("cannot run cargo nextest")?;
+    ensure!(listed.status.success(), "nextest cannot list the tests");
+    String::from_utf8(listed.stdout)?.lines().try_fold(NO_TEST.to_owned(), |filter, line| {
+        let (binary, test) = line.split_once(' ').with_context(|| format!("no test: {line}"))?;
+        Ok(format!("{filter} | binary_id(={binary}) & test(={test})"))
+    })
 }
 
 /// A cluster test needs about a gigabyte, most of it for its hosts' BPF maps.
@@ -316,7 +277,7 @@ mod tests {
         let nowhere = tempfile::tempdir().unwrap();
         let runs = |suite: &Suite| {
             let selection = select(suite, args, None, nowhere.path()).ok()?;
-            let shares = selection.rotating.iter().map(|(share, _)| share);
+            let shares = selection.share().into_iter();
             Some(shares.fold(suite.name.to_owned(), |name, share| format!("{name}/{share}")))
         };
         SUITES.iter().filter_map(runs).collect()
