@@ -1,6 +1,6 @@
 //! The reference in `docs/reference`: what the `shoal` binary says of itself.
 //!
-//! A test of its command line fails where the pages are old (`userspace/node/tests/cli.rs`).
+//! A test of its command line fails where the pages are old (`userspace/node/tests/daemon/cli.rs`).
 
 use std::fs;
 use std::process::Command;

@@ -93,7 +93,7 @@ const RUNTIME: &[&str] =
 const CLIENTS: &[&str] =
     &["userspace/cli/", "userspace/docker-model/", "userspace/engine-api/", "userspace/stack/"];
 /// The reference, beside what the binary says.
-const REFERENCE: &str = "test(=the_reference_is_what_the_binary_says)";
+const REFERENCE: &str = "test(=cli::the_reference_is_what_the_binary_says)";
 /// What every crate is built by.
 const ALL: [&str; 4] = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo/config.toml"];
 /// What every cluster test stands on.

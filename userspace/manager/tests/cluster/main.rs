@@ -9,6 +9,7 @@ mod agent;
 mod ca;
 mod callers;
 mod disk;
+mod durability;
 mod failover;
 mod harness;
 mod logs;

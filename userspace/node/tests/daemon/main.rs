@@ -1,9 +1,10 @@
 //! The daemon from outside, on hosts that are network namespaces of the test's own.
 //!
-//! Needs root and a kernel with XDP and tcx or clsact; without root each test says that it was
-//! skipped.
+//! All but `cli` need root and a kernel with XDP and tcx or clsact; without root each test says
+//! that it was skipped.
 
 mod causes;
+mod cli;
 mod hosts;
 mod life;
 mod loops;

@@ -1,6 +1,6 @@
 //! The command line from outside: exit codes and the sentences on stderr.
 //!
-//! Needs no daemon and no privilege; what needs a daemon is in `daemon.rs`.
+//! Needs no daemon and no privilege, so it is part of the suite `unit`.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,7 +1,5 @@
 //! Properties of any text and any bytes: nothing panics, and what was written is read.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
 use proptest::prelude::*;
 use shoal_api::SigningCa;
 use shoal_api::time::Timestamp;

@@ -13,8 +13,8 @@ use shoal_identity::UnlockKey;
 use shoal_manager::{Manager, NewCluster, Timings, Vault, vault_is_locked};
 use tonic::Code;
 
+use super::keys::{autolock, is_locked_by, unlock_key, update};
 use crate::harness::{Cluster, Host, eventually, has_file};
-use crate::keys::{autolock, is_locked_by, unlock_key, update};
 
 /// A file system in memory of a few megabytes.
 struct SmallDisk {

@@ -3,8 +3,6 @@
 //! Each question is asked three times: of the client's verifier, of the server's, and of our own
 //! `verify`; they must agree.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
 use std::sync::Arc;
 use std::time::Duration;
 

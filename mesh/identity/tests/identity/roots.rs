@@ -1,7 +1,5 @@
 //! Roots that an operator gives, as OpenSSL writes them.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
 use std::time::Duration;
 
 use shoal_api::time::Timestamp;
