@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use shoal_simulation::sim::{self, Report, Rules, Seen};
+use shoal_simulation::raft::{self, Counters, Report, Rules};
 
 const USAGE: &str = "usage: sim [--seeds N] [--seed S] [--jobs J]";
 
@@ -45,8 +45,8 @@ fn main() -> ExitCode {
     let started = Instant::now();
     let next = AtomicU64::new(first);
     let failed: Mutex<Vec<Report>> = Mutex::default();
-    let seen: Mutex<Seen> = Mutex::default();
-    let (next, failed, seen) = (&next, &failed, &seen);
+    let counters: Mutex<Counters> = Mutex::default();
+    let (next, failed, counters) = (&next, &failed, &counters);
     std::thread::scope(|scope| {
         for _ in 0..jobs.min(seeds) {
             scope.spawn(move || {
@@ -55,9 +55,9 @@ fn main() -> ExitCode {
                     if seed >= first.saturating_add(seeds) {
                         return;
                     }
-                    let report = sim::run(seed, Rules::default(), aloud);
-                    let mut all = seen.lock().expect("no thread panics with it");
-                    *all = std::mem::take(&mut *all).and(&report.seen);
+                    let report = raft::run(seed, Rules::default(), aloud);
+                    let mut all = counters.lock().expect("no thread panics with it");
+                    *all = std::mem::take(&mut *all).and(&report.counters);
                     drop(all);
                     if !report.broken.is_empty() {
                         println!("seed {seed}: {}", report.broken.join("\n  "));
@@ -71,38 +71,38 @@ fn main() -> ExitCode {
         }
     });
     let failed = failed.lock().expect("no thread panics with it").len();
-    let seen = seen.lock().expect("no thread panics with it");
-    println!("{}", summary(&seen));
+    let counters = counters.lock().expect("no thread panics with it");
+    println!("{}", summary(&counters));
     println!("{seeds} seeds, {failed} failed, {:.1} s", started.elapsed().as_secs_f64());
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn summary(seen: &Seen) -> String {
+fn summary(counters: &Counters) -> String {
     format!(
         "{} leaders; {} power failures, {} with unsynced writes lost and {} torn, {} blackouts; {} dead daemons; {} \
          cuts, {} one way; {} messages lost, {} doubled; {} slow disks; {} clocks set; {} steps of \
          the membership, {} of nodes; {} entries, {} snapshots sent; clients: {} stored, {} refused, {} unknown, {} \
          not taken, {} read",
-        seen.leaders.len(),
-        seen.crashes,
-        seen.lost_writes,
-        seen.torn_writes,
-        seen.blackouts,
-        seen.dead_daemons,
-        seen.partitions,
-        seen.one_way,
-        seen.dropped,
-        seen.doubled,
-        seen.slow_disks,
-        seen.jumps,
-        seen.member_changes,
-        seen.node_changes,
-        seen.committed,
-        seen.snapshots,
-        seen.stored,
-        seen.refused,
-        seen.unknown,
-        seen.not_taken,
-        seen.read,
+        counters.leaders.len(),
+        counters.crashes,
+        counters.lost_writes,
+        counters.torn_writes,
+        counters.blackouts,
+        counters.dead_daemons,
+        counters.partitions,
+        counters.one_way,
+        counters.dropped,
+        counters.doubled,
+        counters.slow_disks,
+        counters.jumps,
+        counters.member_changes,
+        counters.node_changes,
+        counters.committed,
+        counters.snapshots,
+        counters.stored,
+        counters.refused,
+        counters.unknown,
+        counters.not_taken,
+        counters.read,
     )
 }

@@ -2,6 +2,7 @@
 //!
 //! An agent holds a session, beats as often as the cluster says and at once when it holds another
 //! index, as the real one does. Its tasks run, or end, in the instant in which it hears of them.
+//! It keeps only their states, because the memory of this process is measured.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -9,18 +10,17 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use prost::Message as _;
 use shoal_api::assignment_change::Item;
-use shoal_api::pieces::Pieces;
 use shoal_api::time::Timestamp;
-use shoal_api::{
-    Assignments, AssignmentsType, SessionRequest, Task, TaskState, TaskStatus, TaskStatusUpdate,
-};
+use shoal_api::{Assignments, NodeDescription, SessionRequest, Task, TaskState, TaskStatusUpdate};
 use shoal_control::Input;
+
+use crate::agent::{Behavior, Stream, status_update};
+use crate::rng::Rng;
 
 /// How often an agent says that it lives: what the cluster asks for where its spec says nothing.
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// All agents.
-#[derive(Default)]
 pub(super) struct Agents {
     agents: Vec<Agent>,
     by_session: HashMap<String, usize>,
@@ -28,18 +28,18 @@ pub(super) struct Agents {
     /// Who beats next, and when: one period for all, so the order never changes.
     beats: VecDeque<(Timestamp, usize)>,
     tickets: u64,
+    /// It is healed, so no task fails.
+    rng: Rng,
 }
 
 struct Agent {
     node_id: String,
     session_id: String,
     alive: bool,
-    held: u64,
+    stream: Stream,
     bytes: u64,
     /// What it runs, and whether it was asked to stop it.
     tasks: HashMap<String, TaskState>,
-    /// Changes of a set that is not whole yet.
-    pieces: Pieces,
 }
 
 /// What agents say after a message.
@@ -52,8 +52,14 @@ pub(super) struct Said {
 
 impl Agents {
     /// An agent for each node; they open their sessions with what this gives.
-    pub(super) fn of(node_ids: &[String], now: Timestamp) -> (Self, Vec<Input>) {
-        let mut all = Self::default();
+    pub(super) fn of(
+        node_ids: &[String],
+        description: &NodeDescription,
+        now: Timestamp,
+    ) -> (Self, Vec<Input>) {
+        let (agents, by_session, by_node, beats) = Default::default();
+        let mut all = Self { agents, by_session, by_node, beats, tickets: 0, rng: Rng::new(0) };
+        all.rng.heal();
         let nodes = u32::try_from(node_ids.len()).unwrap_or(u32::MAX).max(1);
         let opened = node_ids.iter().enumerate().map(|(number, node_id)| {
             let session_id = format!("session-{number:06}-of-{node_id}");
@@ -66,12 +72,15 @@ impl Agents {
                 node_id: node_id.clone(),
                 session_id: session_id.clone(),
                 alive: true,
-                held: 0,
+                stream: Stream::default(),
                 bytes: 0,
                 tasks: HashMap::new(),
-                pieces: Pieces::default(),
             });
-            let request = SessionRequest { node_id: node_id.clone(), ..SessionRequest::default() };
+            let request = SessionRequest {
+                node_id: node_id.clone(),
+                description: Some(description.clone()),
+                ..SessionRequest::default()
+            };
             Input::SessionOpened { session_id, caller: node_id.clone(), request }
         });
         let opened = opened.collect();
@@ -120,8 +129,8 @@ impl Agents {
             return Ok(said);
         }
         let message = Assignments::decode(bytes).context("an agent reads what it is sent")?;
-        let Some(message) = agent.pieces.add(message) else { return Ok(said) };
-        let updates = agent.apply(message)?;
+        let Some(message) = agent.stream.add(message)? else { return Ok(said) };
+        let updates = agent.apply(message, &self.rng);
         said.inputs.push(agent.beat());
         if !updates.is_empty() {
             let running = updates
@@ -143,7 +152,7 @@ impl Agents {
         ensure!(agent.tasks.contains_key(&task.id), "the agent runs the task");
         agent.tasks.insert(task.id.clone(), TaskState::Failed);
         self.tickets += 1;
-        Ok(agent.report(self.tickets, vec![update(task.id.clone(), TaskState::Failed)]))
+        Ok(agent.report(self.tickets, vec![status_update(task.id.clone(), TaskState::Failed)]))
     }
 }
 
@@ -152,7 +161,7 @@ impl Agent {
         Input::Heartbeat {
             session_id: self.session_id.clone(),
             caller: self.node_id.clone(),
-            held_index: self.held,
+            held_index: self.stream.held,
             issuer_digest: String::new(),
         }
     }
@@ -162,15 +171,7 @@ impl Agent {
         Input::TaskStatuses { id, session_id, caller, updates }
     }
 
-    fn apply(&mut self, message: Assignments) -> Result<Vec<TaskStatusUpdate>> {
-        let kind = message.r#type();
-        ensure!(
-            kind == AssignmentsType::Complete || message.applies_to == self.held,
-            "{} holds {} and got changes to {}",
-            self.node_id,
-            self.held,
-            message.applies_to
-        );
+    fn apply(&mut self, message: Assignments, rng: &Rng) -> Vec<TaskStatusUpdate> {
         let mut updates = Vec::new();
         for change in message.changes {
             let Some(Item::Task(task)) = change.item else { continue };
@@ -179,25 +180,12 @@ impl Agent {
                 continue;
             }
             let known = self.tasks.get(&task.id).copied();
-            let stops = task.desired_state() > TaskState::Running;
-            let next = match known.unwrap_or(TaskState::Assigned) {
-                state if state.is_terminal() => continue,
-                _ if stops => TaskState::Shutdown,
-                TaskState::Running => continue,
-                _ if task.desired_state() == TaskState::Running => TaskState::Running,
-                _ => TaskState::Ready,
-            };
+            let next = Behavior::default().settle(&task, known.unwrap_or(TaskState::Assigned), rng);
             if known != Some(next) {
                 self.tasks.insert(task.id.clone(), next);
-                updates.push(update(task.id, next));
+                updates.push(status_update(task.id, next));
             }
         }
-        self.held = message.results_in;
-        Ok(updates)
+        updates
     }
-}
-
-fn update(task_id: String, state: TaskState) -> TaskStatusUpdate {
-    let status = TaskStatus { state: state.into(), ..TaskStatus::default() };
-    TaskStatusUpdate { task_id, status: Some(status) }
 }

@@ -12,15 +12,16 @@ use prost::Message as _;
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
-    Batch, ContainerSpec, CreateServiceRequest, JoinRequest, JoinTokens, Meta, Node,
-    NodeDescription, NodeRole, NodeSpec, NodeState, NodeStatus, Object, ResourceRequirements,
-    ResourceReservations, RestartPolicy, RootCa, Service, ServiceSpec, SigningCa, Snapshot, Task,
-    TaskSpec, TaskState, TaskStatus, UpdateConfig, UpdateServiceRequest, Write, token, write,
+    Batch, ContainerSpec, CreateServiceRequest, JoinRequest, Meta, Node, NodeDescription, NodeRole,
+    NodeSpec, NodeState, NodeStatus, Object, ResourceRequirements, ResourceReservations,
+    RestartPolicy, Service, ServiceSpec, Snapshot, Task, TaskSpec, TaskState, TaskStatus,
+    UpdateConfig, UpdateServiceRequest, Write, write,
 };
 use shoal_control::{Control, Founding, Input, Store, WriteAnswer, schedule_alone};
 
 use super::agents::Agents;
 use super::follower::Follower;
+use crate::bootstrap;
 
 /// What one step takes in, as the manager's loop counts it: a report as many as it has tasks.
 const TAKEN: usize = 1_000;
@@ -68,7 +69,7 @@ impl Cluster {
         let now = Timestamp(1_700_000_000_000_000_000);
         let mut ids = IdSource::seeded(11);
         let node_ids: Vec<String> = (0..nodes).map(|_| ids.next_id()).collect();
-        let (agents, opened) = Agents::of(&node_ids, now);
+        let (agents, opened) = Agents::of(&node_ids, &description(), now);
         let store = Store::default();
         let control = Control::new(&store, IdSource::seeded(1), now, &BTreeMap::new());
         let mut cluster = Self {
@@ -295,24 +296,12 @@ pub(super) fn schedule(nodes: usize, tasks: usize) -> Result<Duration> {
 }
 
 fn founding(node_id: &str) -> Founding {
-    let digest = "ab".repeat(32);
-    let compose = |secret: &str| token::compose(&digest, secret).unwrap_or_default();
-    let worker = compose("0000000000000000000worker");
-    let manager = compose("000000000000000000manager");
-    let tokens = JoinTokens { worker, manager: manager.clone() };
-    let signing = SigningCa { cert_pem: "a root".into(), key_pem: "its key".into() };
-    let root_ca =
-        RootCa { signing: Some(signing), digest, tokens: Some(tokens), ..RootCa::default() };
     let node = JoinRequest {
-        node_id: node_id.to_owned(),
         spec: Some(NodeSpec { role: NodeRole::Manager.into(), ..NodeSpec::default() }),
         description: Some(description()),
-        addr: "10.88.0.1:2377".into(),
-        data_path_addr: "10.88.0.1".into(),
-        token: manager,
-        ..JoinRequest::default()
+        ..bootstrap::join_request(node_id, 1)
     };
-    Founding { node, root_ca, ..Founding::default() }
+    bootstrap::founding(node)
 }
 
 fn description() -> NodeDescription {
@@ -322,7 +311,7 @@ fn description() -> NodeDescription {
         arch: "amd64".into(),
         nano_cpus: 64_000_000_000,
         memory_bytes: 256 << 30,
-        ..NodeDescription::default()
+        ..bootstrap::description()
     }
 }
 
