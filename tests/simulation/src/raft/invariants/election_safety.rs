@@ -1,7 +1,7 @@
 //! At most one leader can be elected in a term.
 //!
 //! Source: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", USENIX ATC
-//! 2014, figure 3, "Election Safety". Counters when a manager stores that it won, and again when it
+//! 2014, figure 3, "Election Safety". Seen when a manager stores that it won, and again when it
 //! acts as a leader.
 
 use std::collections::BTreeMap;
