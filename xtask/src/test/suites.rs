@@ -149,7 +149,8 @@ mod tests {
     /// The names of the tests in the profile `core`.
     fn core() -> Vec<String> {
         let config = config();
-        let profile = config.split("[profile.core]").nth(1).unwrap().split("\n\n").next().unwrap();
+        let profile =
+            config.split("core.default-filter").nth(1).unwrap().split("\n\n").next().unwrap();
         let names =
             profile.lines().filter_map(|line| line.split_once("test(")?.1.strip_suffix(')'));
         names.map(str::to_owned).collect()
@@ -158,9 +159,8 @@ mod tests {
     #[test]
     fn every_profile_is_a_suite() {
         let config = config();
-        let profiles =
-            config.lines().filter_map(|it| it.strip_prefix("[profile.")?.strip_suffix(']'));
-        let profiles = profiles.filter(|name| !name.starts_with("default") && *name != "core");
+        let profiles = config.lines().filter_map(|it| Some(it.split_once(".default-filter")?.0));
+        let profiles = profiles.filter(|name| *name != "core");
         assert_eq!(Vec::from_iter(profiles), SUITES.map(|suite| suite.name));
     }
 
