@@ -5,8 +5,8 @@
 //! * [`raft`] runs whole managers with Raft, on simulated disks and a simulated network.
 //! * [`scale`] measures a cluster of any size.
 //!
-//! The first two repeat under a seed, and are checked by the same invariants. This is a crate of its
-//! own, because it is optimised in debug builds too and the lab need not be.
+//! The first two repeat under a seed, and are checked by the same invariants. This is a crate of
+//! its own, because it is optimised in debug builds too and the lab need not be.
 
 mod agent;
 mod bootstrap;

@@ -80,43 +80,6 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Adds the counts of another cluster.
-    pub fn add(&mut self, other: &Self) {
-        self.lost += other.lost;
-        self.leaders += other.leaders;
-        self.down += other.down;
-        self.failed += other.failed;
-        self.refused += other.refused;
-        self.replaced += other.replaced;
-        self.joined += other.joined;
-        self.removed += other.removed;
-        self.demoted += other.demoted;
-        self.rolled_over += other.rolled_over;
-        self.superseded += other.superseded;
-        self.called_off += other.called_off;
-        self.forced += other.forced;
-        self.copied += other.copied;
-        self.unanswered += other.unanswered;
-        self.completed += other.completed;
-        self.paused += other.paused;
-        self.edited_paused += other.edited_paused;
-        self.rolled_back += other.rolled_back;
-        self.asked_back += other.asked_back;
-        self.misplaced += other.misplaced;
-        self.doubled += other.doubled;
-        self.waited += other.waited;
-        self.finished_jobs += other.finished_jobs;
-        self.calm += other.calm;
-        self.rebound += other.rebound;
-        self.moved += other.moved;
-        self.abandoned += other.abandoned;
-        self.restored += other.restored;
-        self.lost_disks += other.lost_disks;
-        self.changed_runtimes += other.changed_runtimes;
-        self.held_back += other.held_back;
-        self.calls.extend(&other.calls);
-    }
-
     /// Counts the events in a batch.
     pub(super) fn count(&mut self, store: &Store, batch: &Batch) {
         let mut downs = BTreeSet::new();

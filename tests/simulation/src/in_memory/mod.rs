@@ -16,19 +16,13 @@ mod user;
 mod volumes;
 mod world;
 
+use std::mem::take;
+
 use shoal_api::Batch;
 
 pub use self::counters::Counters;
 pub use self::world::Scenario;
 use self::world::World;
-
-/// The result of a run.
-pub struct Report {
-    /// All that was committed.
-    pub batches: Vec<Batch>,
-    /// How often each event happened.
-    pub counters: Counters,
-}
 
 /// Names the seed of a world that panics.
 struct Seed(u64);
@@ -41,14 +35,14 @@ impl Drop for Seed {
     }
 }
 
-/// Runs a cluster through chaos, heals it, and updates its services.
+/// Runs a cluster through chaos, heals it, and updates its services. Returns all that was
+/// committed, and adds what happened to `counters`.
 ///
 /// # Panics
 /// An invariant is broken.
-#[must_use]
-pub fn run(seed: u64) -> Report {
+pub fn run(seed: u64, counters: &mut Counters) -> Vec<Batch> {
     let _named = Seed(seed);
-    let mut world = World::new(seed, Scenario::Promises);
+    let mut world = World::new(seed, Scenario::Promises, take(counters));
     for _ in 0..400 {
         world.tick();
         world.check();
@@ -63,22 +57,22 @@ pub fn run(seed: u64) -> Report {
     }
     world.check_at_rest();
     calm::check(&mut world);
-    Report { batches: world.batches, counters: world.counters }
+    *counters = world.counters;
+    world.batches
 }
 
 /// Checks only the data in volumes, under more kinds of faults.
 ///
 /// # Panics
 /// A task reads older data than it may.
-#[must_use]
-pub fn run_on_data(seed: u64, scenario: Scenario) -> Counters {
+pub fn run_on_data(seed: u64, scenario: Scenario, counters: &mut Counters) {
     let _named = Seed(seed);
-    let (mut world, mut backup) = (World::new(seed, scenario), None);
+    let (mut world, mut backup) = (World::new(seed, scenario, take(counters)), None);
     for _ in 0..600 {
         world.tick();
         faults::strike(&mut world, &mut backup);
     }
-    world.counters
+    *counters = world.counters;
 }
 
 /// The names of the API's writing calls, as [`Counters::calls`] has them.

@@ -63,7 +63,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, scenario: Scenario) -> Self {
+    pub fn new(seed: u64, scenario: Scenario, counters: Counters) -> Self {
         let now = Timestamp(1_000_000_000_000);
         let store = Store::default();
         let control = Control::new(&store, IdSource::seeded(seed), now, &BTreeMap::new());
@@ -73,7 +73,7 @@ impl World {
             daemons: Vec::new(),
             now,
             batches: Vec::new(),
-            counters: Counters::default(),
+            counters,
             memory: Memory::default(),
             rng: Rng::new(seed),
             ids: IdSource::seeded(!seed),

@@ -3,6 +3,7 @@
 //! A failure names its seed: `SHOAL_SEED=17 cargo nextest run -p shoal-simulation in_memory::`
 //! repeats it, and `SHOAL_SEEDS=500` runs that many, from `SHOAL_FIRST_SEED` on.
 
+use shoal_api::Batch;
 use shoal_simulation::in_memory::{Counters, Scenario, kinds_of_calls, run, run_on_data};
 
 const SEEDS: u64 = 200;
@@ -14,7 +15,7 @@ fn run_all_on_data(scenario: Scenario, one_in: usize) -> Counters {
     let mut counters = Counters::default();
     let only = std::env::var("SHOAL_SEED").ok().map(|it| it.parse().expect("seeds are numbers"));
     for seed in only.map_or_else(seeds, |seed| seed..seed + 1).step_by(one_in) {
-        counters.add(&run_on_data(seed, scenario));
+        run_on_data(seed, scenario, &mut counters);
     }
     counters
 }
@@ -25,54 +26,20 @@ fn seeds() -> std::ops::Range<u64> {
     first..first + number("SHOAL_SEEDS").unwrap_or(SEEDS)
 }
 
+fn batches(seed: u64) -> Vec<Batch> {
+    run(seed, &mut Counters::default())
+}
+
 /// A part of the seeds, so that the parts run side by side.
 fn run_part(part: u64) {
     match std::env::var("SHOAL_SEED").map(|seed| seed.parse()) {
-        Ok(Ok(seed)) => drop(run(seed)),
+        Ok(Ok(seed)) => drop(batches(seed)),
         Ok(Err(error)) => panic!("SHOAL_SEED must be a number: {error}"),
-        Err(_) => seeds().filter(|seed| seed % PARTS == part).for_each(|seed| drop(run(seed))),
+        Err(_) => seeds().filter(|seed| seed % PARTS == part).for_each(|seed| drop(batches(seed))),
     }
 }
 
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_a() {
-    run_part(0);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_b() {
-    run_part(1);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_c() {
-    run_part(2);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_d() {
-    run_part(3);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_e() {
-    run_part(4);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_f() {
-    run_part(5);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_g() {
-    run_part(6);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_h() {
-    run_part(7);
-}
+parts!(run_part: a 0, b 1, c 2, d 3, e 4, f 5, g 6, h 7);
 
 #[test]
 fn no_task_reads_older_data_than_was_acknowledged_unless_a_user_allows_it() {
@@ -98,9 +65,9 @@ fn tasks_that_the_scheduler_misplaces_wait_and_read_no_older_data() {
 
 #[test]
 fn the_same_seed_gives_the_same_batches() {
-    let (first, second) = (run(1_000), run(1_000));
-    assert_eq!(first.batches, second.batches);
-    assert!(first.batches.len() > 50, "something happened: {}", first.batches.len());
+    let (first, second) = (batches(1_000), batches(1_000));
+    assert_eq!(first, second);
+    assert!(first.len() > 50, "something happened: {}", first.len());
 }
 
 #[test]
@@ -108,7 +75,7 @@ fn chaos_is_chaos() {
     // The simulation proves nothing unless batches and nodes are lost in it.
     let mut counters = Counters::default();
     for seed in 2_000..2_030 {
-        counters.add(&run(seed).counters);
+        run(seed, &mut counters);
     }
     assert!(counters.lost > 12 && counters.leaders > 8 && counters.down > 12, "{counters:?}");
     assert!(counters.failed > 12 && counters.refused > 12 && counters.replaced > 0, "{counters:?}");

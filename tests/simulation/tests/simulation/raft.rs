@@ -32,25 +32,7 @@ fn explain(report: &Report) -> String {
     format!("{trace}\nseed {seed}:\n{broken}\nagain: cargo xtask sim --seed {seed}")
 }
 
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_a() {
-    check_part(0);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_b() {
-    check_part(1);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_c() {
-    check_part(2);
-}
-
-#[test]
-fn the_cluster_keeps_its_promises_under_chaos_d() {
-    check_part(3);
-}
+parts!(check_part: a 0, b 1, c 2, d 3);
 
 #[test]
 fn the_cluster_keeps_its_promises_with_300_ms_between_its_hosts() {
