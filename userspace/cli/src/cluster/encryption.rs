@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use shoal_api::constraint::abridged;
 use shoal_api::escape::terminal;
-use shoal_api::{Cluster, Encrypt, Encryption, EncryptionPhase, NodeState};
+use shoal_api::{Cluster, Encryption, EncryptionPhase, NodeState};
 use shoal_client::Client;
 use shoal_terminal::output::sentence;
 use tokio::time::{Instant, sleep};

@@ -1,12 +1,12 @@
 //! `shoal init`: starts a cluster with this node as its first manager, or goes on from what this
 //! manager, or a restored backup, holds.
 
-use shoal_api::{ClusterSpec, Encrypt, InitRequest, InitResponse, NodeAvailability, SigningCa};
+use shoal_api::{ClusterSpec, InitRequest, InitResponse, NodeAvailability, SigningCa};
 use shoal_client::Client;
 
 use super::spec::SpecFlags;
 use super::waiting::with_progress;
-use super::{Availability, addrs, encryption, key, pem};
+use super::{Availability, addrs, key, pem};
 use crate::{Usage, say};
 
 /// Flags of `shoal init`.
@@ -62,14 +62,12 @@ pub struct Args {
 /// # Errors
 /// Flags that do not fit, or what the daemon answered.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
-    let encrypt = args.spec.encrypt;
     let request = request(args)?;
     let answer =
         with_progress("start the manager", client.local().await?.init(request)).await?.into_inner();
     addrs::tell_of_nat(&answer.addr, &answer.private_addr);
     say(&text(&answer));
     crate::xdp::tell_of_next_boot(client).await;
-    if encrypt == Some(Encrypt::All) {}
     Ok(())
 }
 

@@ -76,10 +76,8 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     if args.autolock == Some(true) && !was_on {
         say(&key::unlock_text(&unlock_key::fetch(client).await?));
     }
-    if args.spec.encrypt.is_some() || args.rotate_node_keys {
-        if !args.detach {
-            encryption::wait(client, args.rotate_node_keys).await?;
-        }
+    if (args.spec.encrypt.is_some() || args.rotate_node_keys) && !args.detach {
+        encryption::wait(client, args.rotate_node_keys).await?;
     }
     Ok(())
 }

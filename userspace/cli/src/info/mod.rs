@@ -6,12 +6,11 @@ mod json;
 mod text;
 mod view;
 
-use shoal_api::{Cluster, InfoResponse, LocalState, Node, NodeRole};
 use shoal_client::Client;
 use shoal_terminal::listing::Format;
 use shoal_terminal::output::json_line;
 
-use self::view::{TWO_MANAGERS, View};
+use self::view::View;
 use crate::say;
 
 /// Flags of `shoal info`.
@@ -44,7 +43,9 @@ pub async fn run(client: &Client, args: &Args) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use shoal_api::{CaSpec, ClusterSpec, Counter, ExternalCa, ManagerStatus, Meta, RaftSpec};
+    use shoal_api::{Cluster, InfoResponse, LocalState, Node, NodeRole};
 
+    use super::view::TWO_MANAGERS;
     use super::*;
     use crate::cluster::fixtures::cluster;
 

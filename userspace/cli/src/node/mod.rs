@@ -9,9 +9,8 @@ mod update;
 mod view;
 
 use clap::Subcommand;
-use shoal_api::{Node, NodeRole, RemoveNodeRequest};
+use shoal_api::{NodeRole, RemoveNodeRequest};
 use shoal_client::Client;
-use shoal_docker_model::document::Managers;
 use shoal_docker_model::resolve::resolve;
 
 use self::view::View;
@@ -120,8 +119,10 @@ async fn rm(client: &Client, words: &[String], force: bool) -> anyhow::Result<()
 
 #[cfg(test)]
 mod tests {
+    use shoal_api::Node;
     use shoal_api::NodeState;
     use shoal_api::{ManagerStatus, NodeStatus};
+    use shoal_docker_model::document::Managers;
     use shoal_docker_model::document::Reachability;
 
     use super::*;

@@ -1,8 +1,8 @@
 //! `shoal service ls`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use shoal_api::{Node, NodeState, Service, ServiceMode, ServiceStatus, Task, TaskState};
+use shoal_api::{Service, ServiceMode, ServiceStatus};
 use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{ahead, natural, now_ns};
@@ -133,8 +133,7 @@ fn schedule(service: &Service, now_ns: u64) -> [String; 2] {
 #[cfg(test)]
 mod tests {
     use shoal_api::{
-        ContainerSpec, JobStatus, NodeStatus, Placement, PortConfig, Schedule, ServiceSpec,
-        TaskSpec, TaskStatus,
+        ContainerSpec, JobStatus, Placement, PortConfig, Schedule, ServiceSpec, TaskSpec,
     };
 
     use super::*;

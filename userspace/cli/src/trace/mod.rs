@@ -14,7 +14,7 @@ use anyhow::bail;
 use ipnetwork::IpNetwork;
 use shoal_api::{TraceRequest, escape};
 use shoal_client::Client;
-use shoal_terminal::listing::{Format, short};
+use shoal_terminal::listing::Format;
 use shoal_terminal::output::json_line;
 
 use self::line::{HEADER, json, text};

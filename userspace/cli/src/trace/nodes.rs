@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 /// Nodes' names by id, where this node can ask for them.
 #[derive(Default)]
-pub struct Nodes(BTreeMap<String, String>);
+pub struct Nodes(pub(super) BTreeMap<String, String>);
 
 impl Nodes {
     /// # Errors

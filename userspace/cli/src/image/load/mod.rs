@@ -3,12 +3,8 @@
 mod all_nodes;
 mod archive;
 
-use std::io::{IsTerminal as _, Write as _};
-
-use anyhow::Context as _;
 use shoal_api::{LoadImagesPiece, LoadedImage};
 use shoal_client::Client;
-use tokio::io::AsyncReadExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::archive::Archive;

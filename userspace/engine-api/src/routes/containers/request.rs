@@ -1,8 +1,6 @@
 //! Reads the parts of a container's creation request.
 
-use axum::response::IntoResponse as _;
 use serde_json::{Map, Value, json};
-use shoal_docker_model::IsSet as _;
 
 /// What a request says of each of its networks.
 pub(super) fn endpoints(asked: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
