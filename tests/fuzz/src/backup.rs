@@ -3,7 +3,7 @@
 use shoal_identity::{BackupKey, StreamSealer};
 use shoal_manager::{backup, fuzzing};
 
-use crate::choice;
+use crate::input::choice;
 
 /// Magic and version, which the seal binds.
 const HEADER: &[u8] = b"SHOALBAK\x01\0\0\0";

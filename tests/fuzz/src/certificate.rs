@@ -8,7 +8,7 @@ use shoal_identity::{
     Certificate, Csr, Identity, Key, Root, RootCertificate, issued_under, pem, request, verify,
 };
 
-use crate::choice;
+use crate::input::choice;
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

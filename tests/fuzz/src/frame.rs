@@ -7,7 +7,7 @@ use shoal_api::{
 use shoal_identity::{Csr, JoinToken};
 use shoal_manager::fuzzing;
 
-use crate::choice;
+use crate::input::choice;
 
 /// Bytes are refused, or read as something that can be written and read again.
 pub fn run(input: &[u8]) {

@@ -10,6 +10,7 @@
 mod backup;
 mod certificate;
 mod frame;
+mod input;
 mod packet;
 mod question;
 mod stream;
@@ -44,9 +45,4 @@ pub const TARGETS: [Target; 7] = [
 pub fn run(name: &str, input: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name);
     (target.expect("a target of that name").run)(input);
-}
-
-/// Splits off a first byte, which chooses what the rest is taken for.
-fn choice(input: &[u8]) -> (u8, &[u8]) {
-    input.split_first().map_or((0, input), |(first, rest)| (*first, rest))
 }

@@ -30,7 +30,7 @@ thread_local! {
 /// where it gets an Ethernet header. One that goes somewhere has right checksums if it came with
 /// right ones.
 pub fn run(input: &[u8]) {
-    let (way, packet) = crate::choice(input);
+    let (way, packet) = crate::input::choice(input);
     let way = usize::from(way) % WAYS.len();
     CASE.with_borrow_mut(|held| {
         let case = match held.take() {

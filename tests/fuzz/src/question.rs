@@ -2,7 +2,7 @@
 
 use shoal_dns::resolver::fuzzing;
 
-use crate::choice;
+use crate::input::choice;
 
 /// Every question has an answer that can be read, and no answer has any.
 pub fn run(input: &[u8]) {

@@ -2,7 +2,7 @@
 
 use shoal_identity::{StreamOpener, StreamSealer, open, seal};
 
-use crate::choice;
+use crate::input::choice;
 
 const KEY: [u8; 32] = [1; 32];
 const CONTEXT: &[u8] = b"fuzz";
