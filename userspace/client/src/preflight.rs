@@ -111,7 +111,13 @@ pub async fn check_write(
     old: Option<&ServiceSpec>,
     new: &ServiceSpec,
 ) -> Result<Vec<String>> {
-    if old.is_some_and(|old| old.task == new.task && node_dependent(old) == node_dependent(new)) {
+    // Docker's clients never send the stored registry login back.
+    let task = |spec: &ServiceSpec| {
+        let mut task = spec.task.clone()?.into_inner();
+        task.container.as_mut()?.pull_options = None;
+        Some(task)
+    };
+    if old.is_some_and(|old| task(old) == task(new) && node_dependent(old) == node_dependent(new)) {
         return Ok(Vec::new());
     }
     let report = check(client, &[new]).await?;

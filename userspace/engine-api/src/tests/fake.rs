@@ -79,6 +79,10 @@ impl Fake {
 
     async fn respond(self, request: Request) -> Response {
         let path = request.uri().path().trim_start_matches("/shoal.v1.").to_owned();
+        if path == "Proxy/Open" {
+            // Its request lasts as long as the tunnel, and cannot be read to its end.
+            return Status::unavailable("the fake has no other nodes").into_http();
+        }
         let body = request.into_body().collect().await.unwrap().to_bytes();
         let mut told = self.told();
         told.asked.insert(path.clone(), body.slice(5..));
