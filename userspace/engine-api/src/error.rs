@@ -164,8 +164,10 @@ mod tests {
         check(Status::failed_precondition("in use"), 400, "in use");
         check(Status::unimplemented("renaming services"), 501, "renaming services");
         let key = "swarm could not be unlocked: invalid key provided";
-        check(Status::failed_precondition(key), 401, key);
-        check(Status::failed_precondition("swarm is not locked"), 409, "swarm is not locked");
+        check(ErrorReason::WrongUnlockKey.tag(Status::failed_precondition(key)), 401, key);
+        let not_locked =
+            ErrorReason::NotLocked.tag(Status::failed_precondition("swarm is not locked"));
+        check(not_locked, 409, "swarm is not locked");
     }
 
     #[test]
@@ -181,9 +183,9 @@ mod tests {
     #[test]
     fn a_node_outside_of_a_cluster_names_dockers_commands() {
         check(
-            Status::failed_precondition(
+            ErrorReason::NotAManager.tag(Status::failed_precondition(
                 "This node is not a swarm manager. Use \"shoal init\" or \"shoal join\" to connect",
-            ),
+            )),
             503,
             "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to \
              connect",

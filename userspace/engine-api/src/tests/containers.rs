@@ -4,12 +4,12 @@ use axum::body::Body;
 use axum::http::Request;
 use serde_json::{Value, json};
 use shoal_api::{
-    ContainerSpec, HealthCheckResult, HealthConfig, Image, InfoResponse, ListImagesResponse,
-    ListOwnTasksResponse, ListVolumesResponse, LocalState, LogMessage, Meta, Mount, MountType,
-    PortConfig, PruneImagesRequest, PruneImagesResponse, PublishMode, ReadOwnLogsRequest,
-    RemoveImageRequest, RemoveImageResponse, SignalOwnTaskRequest, SignalOwnTaskResponse,
-    StopOwnTaskRequest, StopOwnTaskResponse, SubscribeLogsResponse, Task, TaskDetails, TaskState,
-    TaskStatus,
+    ContainerSpec, ErrorReason, HealthCheckResult, HealthConfig, Image, InfoResponse,
+    ListImagesResponse, ListOwnTasksResponse, ListVolumesResponse, LocalState, LogMessage, Meta,
+    Mount, MountType, PortConfig, PruneImagesRequest, PruneImagesResponse, PublishMode,
+    ReadOwnLogsRequest, RemoveImageRequest, RemoveImageResponse, SignalOwnTaskRequest,
+    SignalOwnTaskResponse, StopOwnTaskRequest, StopOwnTaskResponse, SubscribeLogsResponse, Task,
+    TaskDetails, TaskState, TaskStatus,
 };
 use tonic::Status;
 
@@ -65,7 +65,11 @@ fn worker() -> Fake {
         .answers("Local/ListOwnTasks", own_tasks())
         .answers("Images/List", ListImagesResponse { images: vec![used, unused] });
     for method in ["Control/Find", "Control/ListNetworks"] {
-        fake.refuses(method, Status::failed_precondition("This node is not a swarm manager."));
+        fake.refuses(
+            method,
+            ErrorReason::NotAManager
+                .tag(Status::failed_precondition("This node is not a swarm manager.")),
+        );
     }
     fake
 }

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::Request;
 use serde_json::{Value, json};
-use shoal_api::{InfoResponse, ListTasksRequest, ListTasksResponse, Task, TaskState};
+use shoal_api::{ErrorReason, InfoResponse, ListTasksRequest, ListTasksResponse, Task, TaskState};
 use tonic::Status;
 
 use super::cluster::{ROOT, manager, task};
@@ -288,7 +288,10 @@ async fn the_block_of_the_cluster_is_there_on_managers_only() {
     assert_eq!(alone.get("/info").await["Swarm"], expected);
     let message =
         "This node is not a swarm manager. Use \"shoal init\" or \"shoal join\" to connect";
-    alone.refuses("Control/ListServices", Status::failed_precondition(message));
+    alone.refuses(
+        "Control/ListServices",
+        ErrorReason::NotAManager.tag(Status::failed_precondition(message)),
+    );
     let (status, answer) = alone.ask("GET /services", None).await;
     assert_eq!(status, 503);
     assert!(answer["message"].as_str().unwrap().contains("Use \"docker swarm init\""), "{answer}");

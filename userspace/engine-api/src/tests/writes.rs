@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 use shoal_api::{
     CreateConfigRequest, CreateConfigResponse, CreateNetworkRequest, CreateNetworkResponse,
     CreateSecretRequest, CreateSecretResponse, CreateServiceRequest, CreateServiceResponse,
-    GetUnlockKeyResponse, InitRequest, InitResponse, JoinClusterRequest, JoinClusterResponse,
-    LeaveRequest, LeaveResponse, RemoveNetworkRequest, RemoveNetworkResponse, RemoveNodeRequest,
-    RemoveNodeResponse, RemoveSecretRequest, RemoveSecretResponse, RemoveServiceRequest,
-    RemoveServiceResponse, ResolveImageRequest, ResolveImageResponse, Secret, Service,
-    UnlockResponse, UpdateClusterRequest, UpdateClusterResponse, UpdateConfigRequest,
+    ErrorReason, GetUnlockKeyResponse, InitRequest, InitResponse, JoinClusterRequest,
+    JoinClusterResponse, LeaveRequest, LeaveResponse, RemoveNetworkRequest, RemoveNetworkResponse,
+    RemoveNodeRequest, RemoveNodeResponse, RemoveSecretRequest, RemoveSecretResponse,
+    RemoveServiceRequest, RemoveServiceResponse, ResolveImageRequest, ResolveImageResponse, Secret,
+    Service, UnlockResponse, UpdateClusterRequest, UpdateClusterResponse, UpdateConfigRequest,
     UpdateConfigResponse, UpdateNodeRequest, UpdateNodeResponse, UpdateServiceRequest,
     UpdateServiceResponse,
 };
@@ -311,7 +311,7 @@ async fn a_cluster_is_made_joined_changed_and_left() {
     assert_eq!(fake.ask("POST /swarm/unlock", key).await, (200, Value::Null));
     let last =
         "You are attempting to leave the swarm on a node that is participating as a manager.";
-    fake.refuses("Local/Leave", Status::failed_precondition(last));
+    fake.refuses("Local/Leave", ErrorReason::ManagerLeaving.tag(Status::failed_precondition(last)));
     let answer = fake.ask("POST /swarm/leave", None).await;
     assert_eq!(answer, (503, json!({ "message": last })));
 }
