@@ -6,9 +6,10 @@ use anyhow::{Result, ensure};
 use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
 use shoal_doctor::{Finding, Severity, Subject, Target, diagnose};
 use shoal_terminal::listing::Format;
+use shoal_terminal::say;
 use tokio::time::timeout;
 
-use crate::{inspect, say};
+use crate::inspect;
 
 /// Flags and arguments of `shoal doctor`.
 #[derive(clap::Args)]

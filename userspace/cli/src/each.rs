@@ -1,6 +1,6 @@
 //! Verbs that do one thing to each of several objects.
 
-use crate::{say, sentence};
+use shoal_terminal::{say, sentence};
 
 /// Does it to what each word means and prints the word when it is done; goes on after an error.
 ///

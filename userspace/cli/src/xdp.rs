@@ -8,8 +8,7 @@ use shoal_api::escape::terminal;
 use shoal_api::{InfoRequest, InfoResponse, NicHook, NicReport, StartXdpRequest};
 use shoal_client::{Client, needs_upgrade};
 use shoal_doctor::local::{xdp_percent, xdp_share};
-
-use crate::say;
+use shoal_terminal::say;
 
 /// Verbs of `shoal xdp`.
 #[derive(clap::Subcommand)]

@@ -10,9 +10,10 @@ use shoal_api::{
 };
 use shoal_client::{Client, needs_upgrade};
 use shoal_doctor::floating::Reports;
+use shoal_terminal::say;
 use tokio::time::{Instant, sleep};
 
-use crate::{parse, say};
+use crate::parse;
 
 /// Nodes probe for two seconds, and report every two.
 const TIMEOUT: Duration = Duration::from_secs(8);

@@ -10,10 +10,10 @@ use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 use shoal_doctor::floating::Reports;
 use shoal_terminal::listing::{Format, Listing, Output, short};
+use shoal_terminal::say;
 
 use crate::each::each;
 use crate::inspect::formatted;
-use crate::say;
 
 /// Verbs of `shoal address`.
 #[derive(Subcommand)]

@@ -11,10 +11,10 @@ use anyhow::{Context as _, bail, ensure};
 use futures::TryStreamExt as _;
 use shoal_api::{BackupRequest, text};
 use shoal_client::Client;
+use shoal_terminal::say;
 
 use super::key;
 use crate::partial_file::{Partial, already};
-use crate::say;
 
 /// Flags and arguments of `shoal backup`.
 #[derive(clap::Args)]

@@ -5,11 +5,12 @@ use std::time::Duration;
 use shoal_api::{CaSpec, Cluster, UpdateClusterRequest};
 use shoal_client::Client;
 use shoal_docker_model::document::Roots;
+use shoal_terminal::{Usage, say};
 
 use super::rotation::{Progress, RotationStatus};
 use super::spec::CaFlags;
 use super::{change, init, pem};
-use crate::{Usage, parse, say};
+use crate::parse;
 
 /// How often progress is asked for, as Docker asks.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -8,9 +8,8 @@ use shoal_api::escape::terminal;
 use shoal_api::{Cluster, Encrypt, Encryption, EncryptionPhase, NodeState};
 use shoal_client::Client;
 use shoal_terminal::output::sentence;
+use shoal_terminal::say;
 use tokio::time::{Instant, sleep};
-
-use crate::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A step that takes this long is explained.

@@ -3,11 +3,11 @@
 
 use shoal_api::{ClusterSpec, Encrypt, InitRequest, InitResponse, NodeAvailability, SigningCa};
 use shoal_client::Client;
+use shoal_terminal::{Usage, say};
 
 use super::spec::SpecFlags;
 use super::waiting::with_progress;
 use super::{Availability, addrs, encryption, key, pem};
-use crate::{Usage, say};
 
 /// Flags of `shoal init`.
 #[derive(clap::Args)]

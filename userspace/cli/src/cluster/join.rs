@@ -3,10 +3,10 @@
 use shoal_api::{ErrorReason, JoinClusterRequest, NodeAvailability, NodeRole};
 use shoal_client::Client;
 use shoal_doctor::firewall;
+use shoal_terminal::{Usage, say};
 
 use super::waiting::with_progress;
 use super::{Availability, addrs, connectivity};
-use crate::{Usage, say};
 
 /// Flags and arguments of `shoal join`.
 #[derive(clap::Args)]

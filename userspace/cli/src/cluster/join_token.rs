@@ -1,9 +1,9 @@
 //! `shoal join-token`: what newcomers present, and a new one instead.
 
 use shoal_client::Client;
+use shoal_terminal::{Usage, say};
 
 use super::{change, token};
-use crate::{Usage, say};
 
 /// Flags and arguments of `shoal join-token`.
 #[derive(clap::Args)]

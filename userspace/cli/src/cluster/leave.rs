@@ -2,8 +2,7 @@
 
 use shoal_api::LeaveRequest;
 use shoal_client::Client;
-
-use crate::say;
+use shoal_terminal::say;
 
 /// Flags of `shoal leave`.
 #[derive(clap::Args)]

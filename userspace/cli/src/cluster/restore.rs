@@ -8,11 +8,11 @@ use anyhow::Context as _;
 use shoal_api::{RestoreRequest, RestoreResponse};
 use shoal_client::Client;
 use shoal_docker_model::human::rfc3339;
+use shoal_terminal::say;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{backup, key};
-use crate::say;
 
 /// Bytes of one message: far below gRPC's limit of 4 MiB, and few enough to be in memory twice.
 const PIECE_BYTES: u64 = 512 << 10;

@@ -3,9 +3,9 @@
 use anyhow::Context as _;
 use shoal_api::GetUnlockKeyRequest;
 use shoal_client::Client;
+use shoal_terminal::say;
 
 use super::{change, key};
-use crate::say;
 
 /// Flags of `shoal unlock-key`.
 #[derive(clap::Args)]

@@ -3,10 +3,11 @@
 use ipnetwork::IpNetwork;
 use shoal_api::deny_list;
 use shoal_client::Client;
+use shoal_terminal::{Usage, say};
 
 use super::spec::SpecFlags;
 use super::{addrs, change, encryption, key, unlock_key};
-use crate::{Usage, deny, say};
+use crate::deny;
 
 /// Flags of `shoal update`.
 #[derive(clap::Args)]

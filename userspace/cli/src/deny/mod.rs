@@ -14,8 +14,9 @@ use shoal_api::limits::MOST_DENIED;
 use shoal_api::{UpdateDenyListRequest, deny_list, suggest, text};
 use shoal_client::{Client, needs_upgrade};
 use shoal_terminal::listing::{Listing, Output};
+use shoal_terminal::{say, sentence};
 
-use crate::{say, sentence, warn};
+use crate::warn;
 
 /// Shards that one request changes at most: all of them would not fit in a Raft entry.
 const SHARDS_TOGETHER: u8 = 32;

@@ -20,12 +20,12 @@ use shoal_docker_model::human::now_ns;
 use shoal_docker_model::time;
 use shoal_terminal::listing::Format;
 use shoal_terminal::output::json_line;
+use shoal_terminal::say;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::filters::Wanted;
 use self::leadership::Leadership;
 use self::reschedules::Reschedules;
-use super::say;
 
 /// Flags of `shoal events`.
 #[derive(clap::Args)]

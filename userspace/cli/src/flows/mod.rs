@@ -18,9 +18,10 @@ use shoal_client::node::NodeRuntime;
 use shoal_docker_model::resolve::resolve;
 use shoal_terminal::listing::Format;
 use shoal_terminal::output::json_line;
+use shoal_terminal::{say, sentence};
 use tokio::time::{sleep, timeout};
 
-use crate::{parse, say, sentence};
+use crate::parse;
 
 /// Between two looks at which nodes have tasks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);

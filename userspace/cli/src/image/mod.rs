@@ -4,9 +4,9 @@ use clap::Subcommand;
 use shoal_api::{GetImageRequest, Reference, RemoveImageRequest, RemoveImageResponse};
 use shoal_client::Client;
 use shoal_terminal::listing::Format;
+use shoal_terminal::{say, sentence};
 
 use crate::inspect::formatted;
-use crate::{say, sentence};
 
 mod inspect;
 mod load;

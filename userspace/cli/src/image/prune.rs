@@ -11,9 +11,9 @@ use shoal_docker_model::human::{now_ns, size};
 use shoal_docker_model::time;
 use shoal_terminal::listing::Format;
 use shoal_terminal::output::confirm;
+use shoal_terminal::{Usage, say};
 
 use crate::inspect::formatted;
-use crate::{Usage, say};
 
 /// Flags of `shoal image prune`.
 #[derive(clap::Args)]

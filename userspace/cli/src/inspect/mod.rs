@@ -5,10 +5,9 @@
 
 use serde_json::Value;
 use shoal_api::escape;
+use shoal_terminal::Usage;
 use shoal_terminal::listing::Format;
 use shoal_terminal::output::{json_line, printable_json};
-
-use crate::Usage;
 
 mod objects;
 pub mod options;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use shoal_api::{CreateNetworkRequest, NetworkSpec, validate};
 use shoal_client::Client;
+use shoal_terminal::{Usage, say};
 
-use crate::{Usage, parse, say};
+use crate::parse;
 
 /// Flags and arguments of `shoal network create`.
 #[derive(clap::Args)]

@@ -6,8 +6,7 @@ use anyhow::ensure;
 use shoal_client::Client;
 use shoal_doctor::{Area, Severity, examine, settled};
 use shoal_terminal::listing::{Listing, Output, short};
-
-use crate::say;
+use shoal_terminal::say;
 
 const COLUMNS: &[(&str, &str)] = &[("NODE", "Node"), ("STATE", "State"), ("FINDING", "Finding")];
 

@@ -5,9 +5,9 @@ use shoal_api::Everybody;
 use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 use shoal_terminal::listing::Format;
+use shoal_terminal::say;
 
 use crate::inspect::{Document, formatted};
-use crate::say;
 
 /// Flags and arguments of `shoal network inspect`.
 #[derive(clap::Args)]

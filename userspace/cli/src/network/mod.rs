@@ -6,8 +6,7 @@ use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::rfc3339;
 use shoal_terminal::listing::{Listing, Output, short};
-
-use crate::say;
+use shoal_terminal::say;
 
 mod create;
 mod doctor;

@@ -12,9 +12,8 @@ use shoal_api::{Counter, ReasonCount, TaskTraffic, TrafficRequest, TrafficRespon
 use shoal_client::{Client, NAME_LOOKUP_TIMEOUT};
 use shoal_docker_model::human::{bytes, natural, parse_duration};
 use shoal_terminal::listing::{Listing, Output, short};
+use shoal_terminal::say;
 use tokio::time::timeout;
-
-use crate::say;
 
 /// Flags and arguments of `shoal network stats`.
 #[derive(clap::Args)]

@@ -4,10 +4,11 @@ use serde_json::Value;
 use shoal_api::Node;
 use shoal_client::Client;
 use shoal_docker_model::document::Roots;
+use shoal_terminal::say;
 
 use super::{View, pretty};
 use crate::inspect::{self, Style};
-use crate::{say, xdp};
+use crate::xdp;
 
 /// Flags and arguments of `shoal node inspect`.
 #[derive(clap::Args)]

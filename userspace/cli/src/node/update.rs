@@ -3,11 +3,12 @@
 use shoal_api::volume_use::VIEW_TIMEOUT;
 use shoal_api::{NodeAvailability, NodeRole, NodeSpec, UpdateNodeRequest, balancing};
 use shoal_client::{Client, out_of_sequence};
+use shoal_terminal::{Usage, say};
 use tokio::time::timeout;
 
 use super::{View, bound_tasks};
 use crate::cluster::Availability;
-use crate::{Usage, say, warn};
+use crate::warn;
 
 /// Flags and arguments of `shoal node update`.
 #[derive(clap::Args, Default)]

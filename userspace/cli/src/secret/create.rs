@@ -6,9 +6,10 @@ use std::io::{self, Read};
 use anyhow::{Context as _, ensure};
 use shoal_api::{CreateConfigRequest, CreateSecretRequest, FileKind, FileSpec, validate};
 use shoal_client::Client;
+use shoal_terminal::say;
 
+use crate::parse;
 use crate::service::Later;
-use crate::{parse, say};
 
 /// Flags and arguments of `create`.
 #[derive(clap::Args)]

@@ -10,9 +10,9 @@ use shoal_api::{Config, GetConfigRequest};
 use shoal_client::Client;
 use shoal_docker_model::human::go_time;
 use shoal_docker_model::resolve::{ResolveError, resolve};
+use shoal_terminal::say;
 
 use crate::inspect::{Document, Style};
-use crate::say;
 
 /// Flags and arguments of `inspect`.
 #[derive(clap::Args)]

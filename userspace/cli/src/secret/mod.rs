@@ -15,9 +15,9 @@ use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{duration, natural, now_ns};
 use shoal_docker_model::resolve::{Named, resolve};
 use shoal_terminal::listing::{Listing, Output};
+use shoal_terminal::say;
 
 use crate::each::each;
-use crate::say;
 
 /// Verbs of `shoal secret`.
 #[derive(Subcommand)]

@@ -9,12 +9,13 @@ use shoal_client::Client;
 use shoal_client::preflight;
 use shoal_client::rollout::Operation;
 use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
+use shoal_terminal::say;
 use tonic::Code;
 
 use super::flags::{Flags, Wait, container, lists, task};
 use super::rollout;
 use super::{envfile, names, prepare, warnings};
-use crate::{login, say};
+use crate::login;
 
 /// Flags and arguments of `shoal service create`.
 #[derive(clap::Args)]

@@ -4,10 +4,10 @@ use serde_json::Value;
 use shoal_client::Client;
 use shoal_docker_model::human::now_ns;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::say;
 
 use super::pretty;
 use crate::inspect::{Document as _, Style};
-use crate::say;
 
 /// Flags and arguments of `shoal service inspect`.
 #[derive(clap::Args)]

@@ -7,10 +7,10 @@ use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{ahead, natural, now_ns};
 use shoal_terminal::listing::{Listing, Output, short};
+use shoal_terminal::say;
 
 use super::note::note;
 use crate::image::without_digest;
-use crate::say;
 
 /// Flags of `shoal service ls`.
 #[derive(clap::Args)]

@@ -27,8 +27,9 @@ use clap::Subcommand;
 use shoal_client::Client;
 use shoal_client::rollout::no_suitable_node;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::say;
 
-use crate::{logs, say, task};
+use crate::{logs, task};
 
 pub use change::{Change, change};
 pub use flags::{Wait, WaitPolicy, later::Later};

@@ -3,11 +3,11 @@
 use shoal_api::{Service, UpdateState};
 use shoal_client::rollout::Operation;
 use shoal_client::{Client, NoDaemon};
+use shoal_terminal::{say, sentence};
 
 use super::change::{self, Change};
 use super::flags::Wait;
 use super::rollout;
-use crate::{say, sentence};
 
 /// Flags and arguments of `shoal service rebalance`.
 #[derive(clap::Args)]

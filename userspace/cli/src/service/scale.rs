@@ -3,11 +3,11 @@
 use shoal_api::{Service, ServiceSpec};
 use shoal_client::Client;
 use shoal_client::rollout::Operation;
+use shoal_terminal::{Usage, say, sentence};
 
 use super::change::{self, Change};
 use super::flags::Wait;
 use super::rollout;
-use crate::{Usage, say, sentence};
 
 /// Flags and arguments of `shoal service scale`.
 #[derive(clap::Args)]

@@ -5,13 +5,14 @@ use shoal_client::Client;
 use shoal_client::rollout::Operation;
 use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
 use shoal_client::stack::differences;
+use shoal_terminal::say;
 
 use super::change::{self, Change};
 use super::flags::{Flags, Wait, container, lists, task};
 use super::rollout;
 use super::{prepare, warnings};
 use crate::parse::{self, Words};
-use crate::{login, say, warn};
+use crate::{login, warn};
 
 /// Flags and arguments of `shoal service update`.
 #[derive(clap::Args)]

@@ -24,10 +24,11 @@ use shoal_client::stack::current::CurrentState;
 use shoal_client::stack::plan::{FileStep, Plan, ServiceStep};
 use shoal_stack::{IMAGE_LABEL, Stack};
 use shoal_terminal::listing::table;
+use shoal_terminal::{say, sentence};
 
 use super::load::{self, Files};
 use crate::service::{self, Change, Wait, prepare};
-use crate::{login, parse, say, sentence, warn};
+use crate::{login, parse, warn};
 
 /// Flags and arguments of `shoal stack deploy`.
 #[derive(clap::Args)]

@@ -9,8 +9,9 @@ use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::natural;
 use shoal_stack::NAMESPACE_LABEL;
 use shoal_terminal::listing::{Listing, Output};
+use shoal_terminal::say;
 
-use crate::{say, service, task};
+use crate::{service, task};
 
 /// Flags of `shoal stack ls`.
 #[derive(clap::Args)]

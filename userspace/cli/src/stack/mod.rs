@@ -2,8 +2,8 @@
 //! files.
 //!
 //! What the files mean is `shoal-stack`'s to say. Here they are read, compared with what the
-//! cluster has (`shoal-client`), and brought there (`deploy`). A stack is nothing of its own: its objects
-//! bear its name in a label, as Docker's do.
+//! cluster has (`shoal-client`), and brought there (`deploy`). A stack is nothing of its own: its
+//! objects bear its name in a label, as Docker's do.
 
 #[cfg(test)]
 mod carry_over_tests;
@@ -17,8 +17,9 @@ mod round_trip_tests;
 
 use clap::Subcommand;
 use shoal_client::Client;
+use shoal_terminal::say;
 
-use crate::{say, service, task};
+use crate::{service, task};
 
 /// Verbs of `shoal stack`.
 #[derive(Subcommand)]

@@ -6,10 +6,11 @@ use anyhow::{Result, ensure};
 use shoal_api::{FileKind, RemoveConfigRequest, RemoveSecretRequest, RemoveServiceRequest};
 use shoal_client::Client;
 use shoal_client::stack::current::{CurrentState, is_of};
+use shoal_terminal::{say, sentence};
 
 use super::load;
 use crate::network::rm;
-use crate::{parse, say, sentence};
+use crate::parse;
 
 /// Flags and arguments of `shoal stack rm`.
 #[derive(clap::Args)]

@@ -12,9 +12,10 @@ use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{ago, capitalized, now_ns};
 use shoal_docker_model::resolve::resolve;
 use shoal_terminal::listing::{Format, Listing, Output, short};
+use shoal_terminal::say;
 
 use crate::image::without_digest;
-use crate::{exec, inspect, logs, say};
+use crate::{exec, inspect, logs};
 
 /// Verbs of `shoal task`.
 #[derive(Subcommand)]

@@ -9,10 +9,11 @@ use shoal_api::{
 use shoal_client::runs;
 use shoal_client::{Client, needs_upgrade};
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::say;
 use tokio::time::{Instant, sleep};
 
 use crate::service::Wait;
-use crate::{say, warn};
+use crate::warn;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a new task may wait for a node or a volume.

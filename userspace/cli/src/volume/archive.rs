@@ -11,13 +11,13 @@ use shoal_api::{ExportVolumeRequest, VolumePiece, VolumeState};
 use shoal_client::Client;
 use shoal_client::node::NodeRuntime;
 use shoal_client::volume::transfer::{Chunks, download, reference, upload};
+use shoal_terminal::{Usage, say};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::inventory::{Inventory, Scope};
 use super::progress::with_progress;
 use crate::partial_file::Partial;
-use crate::{Usage, say};
 
 const PIECE_BYTES: u64 = 256 << 10;
 

@@ -6,8 +6,9 @@ use shoal_api::{AbandonVolume, Node, Volume, VolumeLocation, VolumeState};
 use shoal_client::Client;
 use shoal_client::volume::locations::{hostnames, in_use, list, source, update};
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::say;
 
-use crate::{say, warn};
+use crate::warn;
 
 /// Flags and arguments of `shoal volume abandon`.
 #[derive(clap::Args)]

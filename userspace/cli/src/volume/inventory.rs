@@ -9,9 +9,8 @@ use shoal_client::Client;
 use shoal_client::node::{NodeRuntime, concurrently};
 use shoal_client::volume::locations;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::sentence;
 use tokio::time::timeout;
-
-use crate::sentence;
 
 /// Which nodes a command is about.
 #[derive(clap::Args)]

@@ -11,10 +11,10 @@ use shoal_client::Client;
 use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::{rfc3339, size};
 use shoal_terminal::listing::{Format, Listing, Output};
+use shoal_terminal::say;
 
 use self::inventory::Scope;
 use crate::inspect::formatted;
-use crate::say;
 
 mod archive;
 mod copies;

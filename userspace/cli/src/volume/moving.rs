@@ -12,11 +12,12 @@ use shoal_client::volume::locations;
 use shoal_client::volume::moving::Move;
 use shoal_client::volume::transfer::Chunks;
 use shoal_docker_model::resolve::resolve;
+use shoal_terminal::say;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::progress::with_progress;
 use crate::service::{Wait, WaitPolicy, wait_all};
-use crate::{say, warn};
+use crate::warn;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 

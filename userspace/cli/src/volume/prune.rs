@@ -11,10 +11,10 @@ use shoal_docker_model::filter::{Filter, Filters};
 use shoal_docker_model::human::size;
 use shoal_terminal::listing::Format;
 use shoal_terminal::output::confirm;
+use shoal_terminal::{say, sentence};
 
 use super::inventory::Scope;
 use crate::inspect::formatted;
-use crate::{say, sentence};
 
 /// Flags of `shoal volume prune`.
 #[derive(clap::Args)]

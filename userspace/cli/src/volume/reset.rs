@@ -9,8 +9,7 @@ use shoal_client::node::NodeRuntime;
 use shoal_client::volume::locations;
 use shoal_docker_model::resolve::resolve;
 use shoal_terminal::output::confirm;
-
-use crate::say;
+use shoal_terminal::say;
 
 /// Flags and arguments of `shoal volume reset`.
 #[derive(clap::Args)]

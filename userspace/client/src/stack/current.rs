@@ -20,7 +20,8 @@ pub struct Stored {
     pub version: u64,
     /// The spec, without its data.
     pub spec: FileSpec,
-    /// It is a version of one in the stack's files, with the same data: see [`CurrentState::compare`].
+    /// It is a version of one in the stack's files, with the same data: see
+    /// [`CurrentState::compare`].
     pub has_same_data: bool,
 }
 

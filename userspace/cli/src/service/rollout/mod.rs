@@ -1,4 +1,5 @@
-//! Shows a service's rollout until it has ended. The exit code says whether the change has taken effect.
+//! Shows a service's rollout until it has ended. The exit code says whether the change has taken
+//! effect.
 //!
 //! Ctrl-C ends the waiting, and not the change.
 
