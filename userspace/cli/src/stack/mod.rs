@@ -17,8 +17,9 @@ mod round_trip_tests;
 
 use clap::Subcommand;
 use shoal_client::Client;
+use shoal_terminal::say;
 
-use crate::{say, service, task};
+use crate::{service, task};
 
 /// Verbs of `shoal stack`.
 #[derive(Subcommand)]
