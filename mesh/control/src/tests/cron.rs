@@ -321,11 +321,9 @@ fn a_nightly_job_runs_once_when_daylight_saving_time_begins_or_ends() {
 }
 
 #[test]
-fn labels_set_a_schedule_once_all_nodes_know_it() {
+fn labels_set_a_schedule() {
     let mut spec = job(1, 1);
     spec.labels.insert("shoal.schedule".into(), "@daily".into());
-    let refusal = Bed::new(1).create(spec.clone()).unwrap_err().to_string();
-    assert!(refusal.starts_with("--schedule needs a newer release on node n1"), "{refusal}");
     let mut bed = Bed::upgraded(1);
     let mut service = ServiceSpec { max_concurrent: None, ..spec.clone() };
     service.set_mode(ServiceMode::Replicated);

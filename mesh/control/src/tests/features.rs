@@ -131,7 +131,11 @@ fn no_rollback_restores_an_option_that_a_node_would_ignore() {
     let update = Some(with_action(FailureAction::Rollback));
     bed.create(ServiceSpec { update, ..overlapping(2) }).unwrap();
     bed.run_all("web");
-    bed.update("web", |spec| spec.labels.clear()).unwrap();
+    bed.update("web", |spec| {
+        spec.labels.clear();
+        spec.task.as_mut().unwrap().force_update += 1;
+    })
+    .unwrap();
     join(&mut bed, "n2", NodeRole::Worker, 5).unwrap();
     stop_all(&mut bed);
     bed.report(&of(&bed, 2)[0], TaskState::Failed);

@@ -191,9 +191,9 @@ fn an_upgrade_from_0_3_stamps_running_volumes_and_removes_only_the_implied_wait(
         spec
     };
     let nodes = ["n1", "n2", "n3"];
-    nodes.into_iter().for_each(|node| drop(bed.open_at_level(node, 4)));
     bed.deploy(waiting("db"));
     bed.pass(Duration::from_millis(100));
+    bed.restart_from_state_before_0_3();
     nodes.into_iter().for_each(|node| drop(bed.open_at_level(node, 5)));
     bed.pass(Duration::from_millis(100));
     bed.deploy(waiting("chosen"));

@@ -333,15 +333,31 @@ fn a_nodes_reports_store_a_bounded_number_of_valid_names() {
     assert!(bed.store.volume_locations().all(|copy| copy.name.starts_with('v')));
 }
 
+impl Bed {
+    /// Starts a leader on the state as a release before 0.3.0 stored it: without volume locations.
+    pub(super) fn restart_from_state_before_0_3(&mut self) {
+        use shoal_api::object::Object;
+        let mut snapshot = self.store.snapshot();
+        snapshot.objects.retain(|it| !matches!(it.object, Some(Object::VolumeLocation(_))));
+        for object in &mut snapshot.objects {
+            if let Some(Object::Cluster(cluster)) = &mut object.object {
+                (cluster.volumes_migrated, cluster.implied_waits_removed) = (false, false);
+            }
+        }
+        self.store = crate::Store::restore(snapshot);
+        let ids = shoal_api::id::IdSource::seeded(8);
+        self.control = crate::Control::new(&self.store, ids, self.now, &<_>::default());
+    }
+}
+
 #[test]
 fn an_upgrade_learns_the_volumes_moves_no_task_and_stores_no_wait() {
     let mut bed = Bed::new(3);
     bed.deploy_on_n3(with_volume("db", 1));
     let task = bed.wanted("db");
-    bed.upgrade("n3");
+    bed.restart_from_state_before_0_3();
+    ["n1", "n2", "n3"].into_iter().for_each(|node| bed.upgrade(node));
     bed.list_volumes("n3", local(&["data", "unused"]));
-    assert_eq!(bed.store.volume_locations().count(), 0, "an older manager could not store them");
-    bed.upgrade("n1");
     let mut new = with_volume("new", 1);
     mounts(&mut new)[0].source = "unused".into();
     bed.deploy(new);

@@ -74,9 +74,11 @@ pub(super) fn peer_key(backend: &RouteBackend) -> Option<PeerKey> {
     Some(PeerKey { address: parse_address(&backend.address)?, vni, pad: 0 })
 }
 
-/// Whether both are the same task.
+/// Whether both are the same task. A task may gain or lose its IPv6 address, which ends in its
+/// IPv4 address, so only that part is compared.
 pub(crate) fn is_same(one: &Backend, other: &Backend) -> bool {
-    assigned(one) == assigned(other)
+    let own = |backend: &Backend| Backend { address: Address::default(), ..assigned(backend) };
+    own(one) == own(other) && one.address[12..] == other.address[12..]
 }
 
 /// A backend without what the node decides by itself.

@@ -68,7 +68,10 @@ fn only_tasks_that_get_new_flows_keep_their_clients() {
     let held = state.plan("n1");
     assert_eq!(minutes(&held), [180, Backend::PASSES_CLIENTS]);
     let steps = crate::diff::diff(&before, &held);
-    assert!(matches!(steps[..], [Step::PutBackend(8, _), Step::PutRing(5, _)]), "{}", steps.len());
+    // The search's link from backend 7 now skips the suspected node, so that backend changes too.
+    let both =
+        matches!(steps[..], [Step::PutBackend(7, _), Step::PutBackend(8, _), Step::PutRing(5, _)]);
+    assert!(both, "{}", steps.len());
     assert!(State::restore(&state.save(), &held, "n1").is_some());
     state.backends.get_mut(&7).unwrap().canary = true;
     assert_eq!(

@@ -115,9 +115,10 @@ fn a_published_service_gets_frontend_ring_backends_and_nodes() {
     assert_eq!(owners(&plan, 5), [7, 8]);
     let address = address_bytes("10.0.0.8".parse().unwrap());
     let mac = [2, 0x42, 10, 0, 0, 8];
+    let links = Links { next_node: 7, next_local: 8, cost: 2, suspected: 0 };
     assert_eq!(
         plan.backends[&8],
-        Backend { address, mac, node: 2, service: 5, ..Backend::default() }
+        Backend { address, mac, node: 2, service: 5, links, ..Backend::default() }
     );
     assert_eq!(plan.nodes[&1], address_bytes("10.88.0.1".parse().unwrap()));
     assert_eq!(state.problems(), []);

@@ -79,7 +79,10 @@ fn a_service_whose_only_task_is_kept_refuses_new_connections_without_any_probe()
     let during = state.plan("n1");
     assert!(refuses(&during) && during.peers.is_empty(), "{:?}", during.peers);
     let mut suspected = before.backends.clone();
-    suspected.values_mut().for_each(|backend| backend.links.suspected = 1);
+    for backend in suspected.values_mut() {
+        backend.links.suspected = 1;
+        backend.links.next_node |= Links::SKIPS;
+    }
     assert_eq!((&during.rings, &during.backends), (&before.rings, &suspected));
 
     let mut restarted = State::restore(&state.save(), &during, "n1").unwrap();
