@@ -166,7 +166,11 @@ impl Dataplane {
         preloaded: Option<Programs>,
     ) -> Result<Self, LoadError> {
         let changing_over = make_room(pins)?;
-        let programs = object::load(pins, &options, preloaded)?;
+        let mut programs = object::load(pins, &options, preloaded)?;
+        if changing_over {
+            // If the kernel refuses one, the other release must go on forwarding by itself.
+            programs.load(&Group::ALL)?;
+        }
         let dir = &pins.maps();
         let vxlan = vxlan_device(&net, &options).await?;
         let growth = Growth::begin(&pins.maps())?;
@@ -240,8 +244,11 @@ impl Dataplane {
             dataplane.attach_all().await?;
             xdp_judge::prepare_next_boot(&dataplane.uplinks);
         }
-        let on_demand =
-            xdp_sampler::run(Arc::clone(&dataplane.uplinks), Arc::clone(&dataplane.meter));
+        let on_demand = xdp_sampler::run(
+            Arc::clone(&dataplane.uplinks),
+            Arc::clone(&dataplane.links),
+            Arc::clone(&dataplane.meter),
+        );
         dataplane.xdp_tasks.spawn(supervise("xdp-on-demand", on_demand));
         let judge = xdp_judge::run(pins.clone(), Arc::clone(&dataplane.uplinks));
         dataplane.xdp_tasks.spawn(supervise("xdp-trial", judge));
@@ -275,8 +282,13 @@ impl Dataplane {
         self.endpoints.sweep(&self.net).await?;
         self.endpoints.tables.lock().repair_endpoint_cache()?;
         let endpoints = self.endpoints.tables.lock().endpoints();
-        if endpoints.values().any(|it| it.ifindex == FORWARDER) {
-            self.links.lock().require(Group::External)?;
+        // Before any link is swapped, so that a refusal leaves them all as they are.
+        for endpoint in endpoints.values() {
+            let group = match endpoint.ifindex {
+                FORWARDER => Group::External,
+                _ => Group::of_program(program_on(endpoint.vni)),
+            };
+            self.links.lock().require(group)?;
         }
         let mut anew = 0;
         for interface in tasks {

@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use shoal_datapath::Reason;
 use shoal_datapath::abi::Counters;
 use shoal_loops::End;
 use tracing::debug;
 
 use super::xdp::demand::{Demand, Sample};
+use crate::attach::links::Links;
 use crate::attach::uplinks::Uplinks;
+use crate::bpf::programs::Group;
 use crate::bpf_maps::meter::MapMeter;
 use crate::error::{Error, LoadError};
 use crate::host::net::Net;
@@ -52,8 +55,16 @@ struct Watched {
 }
 
 /// Runs until it is aborted. It sleeps while no uplink gets XDP on demand.
-pub(crate) async fn run(uplinks: Arc<Uplinks>, meter: Arc<MapMeter>) -> End {
+pub(crate) async fn run(
+    uplinks: Arc<Uplinks>,
+    links: Arc<Mutex<Links>>,
+    meter: Arc<MapMeter>,
+) -> End {
     let (mut candidates, mut watched) = (uplinks.with_xdp(|it| it.on_demand()), BTreeMap::new());
+    if candidates.wait_for(|it| !it.is_empty()).await.is_ok() {
+        // The verifier must not run at a peak of traffic. After a failure, attaching reports it.
+        let _ = tokio::task::spawn_blocking(move || links.lock().require(Group::Xdp)).await;
+    }
     while let Ok(current) = candidates.wait_for(|it| !it.is_empty()).await.map(|it| it.clone()) {
         for (index, has_xdp) in current {
             let state: &mut Watched = watched.entry(index).or_default();
