@@ -9,9 +9,10 @@ use anyhow::{Result, anyhow, bail};
 use futures::FutureExt as _;
 use shoal_api::api_access::ApiAccess;
 use shoal_api::constraint::{abridged, matching};
+use shoal_api::features::Feature;
 use shoal_api::{
     ContainerSpec, Finding, Mount, MountType, NodeAvailability, NodeState, Predefined, ServiceSpec,
-    Subject, TaskSpec, Volume, escape,
+    Subject, TaskSpec, Volume, escape, labels,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -21,6 +22,8 @@ use crate::node::{NodeRuntime, concurrently};
 
 /// The time limit for all nodes together: a deployment must not wait long for advice.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Findings that count of one node, for each service. A node may be compromised.
+const FINDINGS_MAX: usize = 64;
 /// Prefixes of the log options whose values a node checks. Others may be tokens.
 const CHECKED_LOG_OPTIONS: [&str; 8] =
     ["cache-", "compress", "env", "labels", "max-", "mode", "syslog-", "tag"];
@@ -71,9 +74,11 @@ pub async fn check(client: &Client, services: &[&ServiceSpec]) -> Result<Report>
     if visible.is_empty() {
         return Ok(report);
     }
-    let own_id = client.info().await?.node_id;
     let nodes = client.nodes().await?;
     let deadline = Instant::now() + TIMEOUT;
+    // A daemon whose data plane is busy responds late. All nodes are then reported as unchecked.
+    let info = timeout_at(deadline, client.info()).await.ok().transpose()?;
+    let own_id = info.unwrap_or_default().node_id;
     let mut calls = Vec::new();
     for node in &nodes {
         if node.state() != NodeState::Ready || node.availability() != NodeAvailability::Active {
@@ -125,6 +130,37 @@ pub async fn check_write(
     Ok(report.warnings().into_iter().map(|warning| warning.text).collect())
 }
 
+/// Refuses a feature that a node's release does not know. The managers check this too, but one that
+/// is older than this client would drop the option silently.
+///
+/// # Errors
+/// A node is too old, or the nodes cannot be listed.
+pub async fn require(client: &Client, feature: Feature) -> Result<()> {
+    if let Some(node) = client.nodes().await?.iter().find(|node| feature.is_blocked_by(node)) {
+        let (feature, node) = (feature.name, escape::terminal(node.hostname()));
+        bail!("{feature} needs a newer release on node {node}: upgrade or remove that node first");
+    }
+    Ok(())
+}
+
+/// Calls [`require`] for each feature that a spec begins to use, by a field or by a label.
+///
+/// # Errors
+/// As there.
+pub async fn require_added(
+    client: &Client,
+    old: Option<&ServiceSpec>,
+    new: &ServiceSpec,
+) -> Result<()> {
+    let mut new = new.clone();
+    // The managers report a wrong label.
+    let _ = labels::apply(&mut new, old);
+    for feature in Vec::from_iter(Feature::added_by(old, &new)) {
+        require(client, feature).await?;
+    }
+    Ok(())
+}
+
 /// * `specs` - what the node may see of each service.
 async fn findings_of(
     node: &NodeRuntime<'_>,
@@ -135,6 +171,8 @@ async fn findings_of(
         return Ok(Vec::new());
     }
     let mut findings = node.check(specs).await?;
+    findings.sort_by_key(|finding| finding.subject() != Subject::ApiAccess);
+    findings.truncate(FINDINGS_MAX * services.len());
     // Compared here, because options may hold a password. An engine that is down lists nothing.
     if volumes_with_options(services).next().is_some() {
         let existing = node.volumes(false).await.unwrap_or_default();
@@ -294,7 +332,8 @@ impl Report {
             container.mounts.into_iter().find(|it| it.target == target).map(|it| it.source)
         };
         for ((service, Problem { subject, key, message, .. }), nodes) in &self.findings {
-            let is_new = || stored.and_then(|it| source_at(it, key)) != source_at(new, key);
+            let before = stored.and_then(|it| source_at(it, key));
+            let is_new = || source_at(new, key).is_some_and(|source| Some(source) != before);
             if *service == new.name && *subject == Subject::ApiAccess && is_new() {
                 let (nodes, message) = (abridged(nodes.iter().cloned()), escape::terminal(message));
                 let service = display_name(service);

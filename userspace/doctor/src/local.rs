@@ -72,7 +72,6 @@ pub(crate) fn health(info: &InfoResponse) -> Option<Finding> {
 async fn quorum(client: &Client, managers: &[String], problem: &str) -> Finding {
     let probe =
         async { anyhow::Ok(client.local().await?.probe_managers(ProbeManagersRequest {}).await?) };
-    // An older daemon cannot tell.
     let Ok(probed) = probe.await else { return Area::Quorum.error("", problem) };
     let missing = Vec::from_iter(
         probed.get_ref().unreachable.iter().map(|(addr, why)| format!("{addr} ({why})")),

@@ -53,13 +53,13 @@ impl Snapshot {
         let mut page = Page { limit: 500, ..Page::default() };
         page.set_sort(shoal_api::SortKey::Failures);
         let request = OverviewRequest { services: Some(page), ..<_>::default() };
-        let overview = if_supported(client.overview(request).await)?;
+        let overview = client.overview(request).await?;
         Ok(Self {
             own_id: client.info().await?.node_id,
             cluster: client.cluster().await?,
             networks: client.networks().await?,
-            addresses: if_supported(client.addresses().await)?,
-            copies: if_supported(locations::list(client, &[]).await)?,
+            addresses: client.addresses().await?,
+            copies: locations::list(client, &[]).await?,
             statuses: statuses.into_iter().map(|it| (it.service_id.clone(), it)).collect(),
             now_ns: if overview.time_ns == 0 { now_ns() } else { overview.time_ns },
             node_index: listed.nodes.iter().map(|it| it.id.clone()).zip(0..).collect(),
@@ -107,15 +107,6 @@ impl Snapshot {
     pub(crate) fn name(&self, task: &Task) -> String {
         self.node(&task.node_id)
             .map_or_else(|| task.name(), |it| format!("{} on {}", task.name(), it.hostname()))
-    }
-}
-
-/// Takes a call that an older release lacks for an empty response.
-fn if_supported<T: Default>(response: anyhow::Result<T>) -> anyhow::Result<T> {
-    let is_transient = |it: &tonic::Status| it.code() != tonic::Code::FailedPrecondition;
-    match response {
-        Err(error) if error.downcast_ref().is_some_and(is_transient) => Err(error),
-        response => Ok(response.unwrap_or_default()),
     }
 }
 

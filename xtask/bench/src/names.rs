@@ -69,8 +69,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
         create_service(&lab, "n1")?;
         let task = lab.tasks().into_iter().next().context("web has no tasks")?;
         let (echo, own) = (task.inside(echo)?, i32::try_from(std::process::id())?);
-        // The daemon of a release before 0.3.0 answers itself.
-        let process = lab.name_servers("n1").pop().or_else(|| lab.daemon_pid("n1"));
+        let process = lab.name_servers("n1").pop();
         let (server, process) = ((SERVER, 53).into(), process.context("no name server")?);
         let mut ways = [
             Way::new("an echo", "web A", echo, own),

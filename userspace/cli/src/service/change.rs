@@ -1,7 +1,7 @@
 //! The one way that a service is written: read, change, compare and swap.
 
 use shoal_api::{Service, ServiceSpec, UpdateServiceRequest};
-use shoal_client::preflight::check_write;
+use shoal_client::preflight::{check_write, require_added};
 use shoal_client::{Client, out_of_sequence};
 use shoal_docker_model::resolve::resolve;
 
@@ -44,6 +44,7 @@ pub async fn change(
         match edit(service)? {
             Change::Spec(spec) => {
                 if attempt == 1 {
+                    require_added(client, service.spec.as_ref(), &spec).await?;
                     crate::warn::print_each(
                         check_write(client, service.spec.as_ref(), &spec).await?,
                     );

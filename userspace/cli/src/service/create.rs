@@ -96,6 +96,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     let container = self::container(&mut spec);
     resolve_files(client, [&mut container.secrets, &mut container.configs]).await?;
+    preflight::require_added(client, None, &spec).await?;
     crate::warn::print_each(preflight::check_write(client, None, &spec).await?);
     let service = create(client, spec, named).await?;
     say(&format!("{}\n", service.id));

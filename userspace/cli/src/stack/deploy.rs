@@ -99,6 +99,8 @@ pub async fn run(client: &Client, args: Args) -> Result<()> {
     }
     warn::print(&plan.warnings);
     for step in &plan.services {
+        let stored = step.present.as_ref().and_then(|it| it.spec.as_ref());
+        preflight::require_added(client, stored, &step.spec).await?;
         check_volumes(client, &step.spec).await?;
         prepare::check_addresses(client, step.spec.ports()).await;
     }

@@ -28,12 +28,7 @@ pub struct Args {
 /// Deletes the copy, and then tells the managers. In between, its task waits.
 pub async fn run(client: &Client, args: &Args) -> Result<()> {
     let (name, nodes) = (&args.volume, client.nodes().await?);
-    if let Some(old) = nodes.iter().find(|node| Feature::VOLUME_STAMPS.is_blocked_by(node)) {
-        let (feature, node) = (Feature::VOLUME_STAMPS.name, old.hostname());
-        anyhow::bail!(
-            "{feature} needs a newer release on node {node}: upgrade or remove that node first"
-        );
-    }
+    shoal_client::preflight::require(client, Feature::VOLUME_STAMPS).await?;
     let id = locations::source(client, &nodes, name, ("--node", args.node.as_deref())).await?;
     let node = resolve(&id, &nodes).with_context(|| {
         format!("the node of volume {name} was removed: run `shoal volume abandon {name}`")

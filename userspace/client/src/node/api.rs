@@ -84,7 +84,7 @@ impl NodeApi {
         let (mut sender, connection) = http2.handshake(hyper::upgrade::on(response).await?).await?;
         tokio::spawn(connection);
         *request.uri_mut() = format!("http://node{}", request.uri().path()).parse()?;
-        Ok(sender.send_request(request).await.map_err(ResponseError::broken)?.map(Body::new))
+        Ok(without_details(sender.send_request(request).await.map_err(ResponseError::broken)?))
     }
 
     /// Makes the call in the form that a node of release 0.3.0 serves.
@@ -135,6 +135,20 @@ impl NodeApi {
         self.0.ready().await.map_err(ResponseError::broken)?;
         self.0.send_request(request).await.map_err(ResponseError::broken)
     }
+}
+
+/// Removes a status's binary details from a node's headers and trailers. Shoal uses none, and tonic
+/// panics if they are not Base64.
+fn without_details<B>(mut response: Response<B>) -> Response<Body>
+where
+    B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
+{
+    response.headers_mut().remove(Status::GRPC_STATUS_DETAILS);
+    let clean = |mut frame: Frame<Bytes>| {
+        frame.trailers_mut().and_then(|trailers| trailers.remove(Status::GRPC_STATUS_DETAILS));
+        frame
+    };
+    response.map(|body| Body::new(body.map_frame(clean)))
 }
 
 /// Makes the body of a request.
@@ -201,6 +215,20 @@ pub(super) mod tests {
             check(endless("200 OK"), "the request timed out"),
             check(String::new(), "the request timed out"),
         );
+    }
+
+    #[tokio::test]
+    async fn malformed_status_details_of_a_node_are_dropped() {
+        let status = HeaderMap::from_iter([
+            (Status::GRPC_STATUS, HeaderValue::from(2)),
+            (Status::GRPC_STATUS_DETAILS, HeaderValue::from_static("!")),
+        ]);
+        let mut response = Response::new(body("").with_trailers(ready(Some(Ok(status.clone())))));
+        *response.headers_mut() = status;
+        let (head, rest) = without_details(response).into_parts();
+        for headers in [&head.headers, rest.collect().await.unwrap().trailers().unwrap()] {
+            assert_eq!(Status::from_header_map(headers).unwrap().code(), tonic::Code::Unknown);
+        }
     }
 
     #[tokio::test]

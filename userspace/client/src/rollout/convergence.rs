@@ -393,7 +393,7 @@ fn refused(snapshot: &Snapshot<'_>, slots: &BySlot<'_>) -> Option<String> {
 
 /// The task that tells why nothing is on its way to run in a slot.
 fn stuck<'t>(service: &Service, tasks: &[&'t Task]) -> Option<&'t Task> {
-    // A job may wait for other tasks to end. Older managers give no typed reason: it waits, too.
+    // A job may wait for other tasks to end. So may a task that has no reason yet.
     let may_wait = |task: &Task| {
         service.mode().is_job() && task.unschedulable().is_none_or(|it| it.awaits_capacity)
     };

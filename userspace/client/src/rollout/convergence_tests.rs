@@ -249,7 +249,7 @@ fn a_place_is_stuck_without_a_task_on_its_way() {
     };
     assert_eq!(job(Some(true)), None, "a job waits for room");
     assert_eq!(job(Some(false)).as_deref(), Some(none), "but not for a node that is not there");
-    assert_eq!(job(None), None, "an older manager does not say which it is");
+    assert_eq!(job(None), None, "the scheduler has not said why yet");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The response body of a node.
 
 use serde_json::{Value, json};
-use shoal_api::{ListNodesResponse, Node, NodeState};
+use shoal_api::{ListNodesResponse, Node};
 
 use super::{Roots, object};
 use crate::{NodeSpec, generic};
@@ -51,14 +51,14 @@ impl Managers {
     #[must_use]
     pub fn reachability(&self, node: &Node) -> Option<Reachability> {
         node.manager.as_ref()?;
-        Some(match node.state() {
-            _ if node.id == self.leader => Reachability::Leader,
-            _ if self.reachable.contains(&node.id) => Reachability::Reachable,
-            _ if self.leader.is_empty() => Reachability::Unknown,
-            // A manager of an older release does not say whom it reaches.
-            NodeState::Ready if self.reachable.is_empty() => Reachability::Reachable,
-            NodeState::Unknown if self.reachable.is_empty() => Reachability::Unknown,
-            _ => Reachability::Unreachable,
+        Some(if node.id == self.leader {
+            Reachability::Leader
+        } else if self.reachable.contains(&node.id) {
+            Reachability::Reachable
+        } else if self.leader.is_empty() {
+            Reachability::Unknown
+        } else {
+            Reachability::Unreachable
         })
     }
 }

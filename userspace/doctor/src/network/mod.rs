@@ -145,8 +145,6 @@ fn examine_managers(listed: &ListNodesResponse, findings: &mut [Vec<Check>]) {
     let is_reached = |node: &Node| {
         node.id == listed.leader_id
             || listed.reachable.contains(&node.id)
-            // An older release does not say whom it reaches.
-            || listed.reachable.is_empty()
             // That a node is down is said of it.
             || node.state() != NodeState::Ready
     };
@@ -210,7 +208,7 @@ fn examine_paths(
     progress: &BTreeMap<&str, &NodeProgress>,
     findings: &mut [Vec<Check>],
 ) {
-    // One of an older release answers nobody, and neither does one that is down.
+    // A node that is down responds to nobody, and neither does one that has no probe socket.
     let answers = |id: &String| {
         let node = nodes.iter().find(|node| node.id == *id && node.state() == NodeState::Ready)?;
         let kernel = progress.get(id.as_str())?.kernel.as_ref()?;
@@ -273,10 +271,8 @@ fn examine_node(node: &Node, progress: Option<&NodeProgress>, usual: Option<u32>
         findings.push((State::Late, finding));
     }
     let Some(kernel) = &progress.kernel else {
-        // A daemon of this release says how its kernel is before, or as, it says what that holds.
         if findings.is_empty() {
-            let finding = "data plane is in sync; no details, because its daemon or the leader \
-                 runs an older release";
+            let finding = "data plane is in sync; it has not reported its details yet";
             findings.push((State::Ok, finding.to_owned()));
         }
         return findings;
@@ -412,7 +408,6 @@ mod tests {
         };
         assert_eq!(found(&["n1"]), [State::Ok, State::Closed(2378, "tcp"), State::Ok]);
         assert_eq!(found(&["n1", "n2"]), [State::Ok; 3]);
-        assert_eq!(found(&[]), [State::Ok; 3], "an older release does not say");
     }
 
     #[test]
@@ -458,7 +453,7 @@ mod tests {
         check(|_, _| {}, &[(State::Ok, "data plane is in sync")]);
         check(|_, it| it.held_index = 5, &[(State::Late, "index 5 of 7")]);
         check(|_, it| it.version_skew = "too old".into(), &[(State::Wrong, "too old")]);
-        check(|_, it| it.kernel = None, &[(State::Ok, "runs an older release")]);
+        check(|_, it| it.kernel = None, &[(State::Ok, "not reported its details")]);
         let silent = |_: &mut Node, it: &mut NodeProgress| {
             *it = NodeProgress { kernel: None, held_index: 0, ..it.clone() };
         };
@@ -508,7 +503,7 @@ mod tests {
         assert_eq!(
             examine(&nodes, &all, &Encryption::default())[0][0].0,
             State::Ok,
-            "of an older release"
+            "a node that responds to no probe"
         );
         all[1].kernel.as_mut().unwrap().answers_probes = true;
         assert_eq!(
