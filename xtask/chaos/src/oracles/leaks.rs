@@ -107,10 +107,6 @@ fn published_ports(lab: &Lab, host: Host) -> Result<Vec<String>> {
 
 /// Names the number of local tasks in the map `ENDPOINTS`, unless it is empty.
 fn endpoints(lab: &Lab, host: Host) -> Result<Option<String>> {
-    // A former release may lack the command.
-    if lab.shoal(host.name(), &["metrics", "--help"]).is_err() {
-        return Ok(None);
-    }
     let metrics = lab.shoal(host.name(), &["metrics"])?;
     let count = endpoint_count(&metrics).context("its metrics do not count endpoints")?;
     Ok((count > 0).then(|| format!("its map of endpoints has {count} entries")))
