@@ -2,7 +2,7 @@
 
 use crate::{
     Action, Reason, Skb, Verdict,
-    abi::{Counter, Rejection, Request, Stage},
+    abi::{Counter, Delivery, Rejection, Request, Stage},
 };
 
 /// A verdict and its reason, or the reason for a drop.
@@ -15,6 +15,14 @@ pub trait StageTables {
 
     /// What the hook has left.
     fn handover(&self) -> Option<&Request>;
+
+    /// Returns the same value, but hides it from the verifier. Linux 6.1 would otherwise verify the
+    /// rest of a hook once for each variant.
+    #[inline(always)]
+    #[must_use]
+    fn untracked(delivery: Delivery) -> Delivery {
+        delivery
+    }
 
     /// Leaves this for [`reject`](crate::stages::reject).
     fn note_rejection(&self, rejection: Rejection);

@@ -123,6 +123,10 @@ pub struct Event {
     pub before: [u8; BEFORE],
     /// The same as it left.
     pub after: [u8; AFTER],
+    /// The number, among `BPF_FUNC_*`, of the last helper that failed; 0 if none did.
+    pub failed_helper: u32,
+    /// The negative error number that this helper returned.
+    pub helper_error: i32,
 }
 
 impl Event {
@@ -144,6 +148,8 @@ impl Event {
             verdict: word(76),
             before: take(bytes, 80),
             after: take(bytes, 80 + BEFORE),
+            failed_helper: word(80 + BEFORE + AFTER),
+            helper_error: i32::from_ne_bytes(take(bytes, 84 + BEFORE + AFTER)),
         }
     }
 
@@ -370,6 +376,6 @@ const fn halves(address: Address) -> [u64; 2] {
 }
 
 const _: () = {
-    assert!(size_of::<Event>() == 80 + BEFORE + AFTER);
+    assert!(size_of::<Event>() == 88 + BEFORE + AFTER);
     assert!(size_of::<Filter>() == 48);
 };

@@ -3,7 +3,6 @@
 //! One value per CPU, since no program of ours interrupts another.
 
 use aya_ebpf::{btf_maps::PerCpuArray, macros::btf_map};
-use aya_log_ebpf::debug;
 use shoal_datapath::{
     Action, MacWords, Packet, Reason,
     trace::{Event, Leg},
@@ -76,11 +75,13 @@ pub fn verdict(action: Action, to: u32) {
     }
 }
 
-/// A helper's call that the kernel refuses, which only developers want to know of: the daemon's log
-/// has it.
+/// Notes that a helper has failed, which the daemon logs for developers.
 ///
 /// * `helper` - its number among `BPF_FUNC_*`.
 #[inline(never)]
 pub fn refused(helper: u32, error: i32) {
-    debug!(&(), "the kernel refuses helper {} of a program: error {}", helper, error);
+    if let Some(run) = TRACE_RUN.get_ptr_mut(0) {
+        // SAFETY: as above.
+        unsafe { ((*run).failed_helper, (*run).helper_error) = (helper, error) };
+    }
 }

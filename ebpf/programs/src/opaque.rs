@@ -9,6 +9,16 @@ pub fn opaque(mut value: u64) -> u64 {
     value
 }
 
+/// Returns the same value, of which neither the optimiser nor the verifier of Linux 6.1 knows
+/// anything. Paths that differ only in that value are then verified once.
+#[inline(always)]
+pub fn untracked(mut value: u64) -> u64 {
+    // The verifier forgets a register that changes its byte order, and the JIT emits nothing here.
+    // SAFETY: it changes nothing, because the target is little-endian.
+    unsafe { core::arch::asm!("{0} = le64 {0}", inout(reg) value, options(nomem, nostack)) };
+    value
+}
+
 /// 1 if the value is zero, else 0. A branch would make Linux 6.1 verify all that follows twice.
 #[inline(always)]
 pub fn is_zero(value: u32) -> u32 {

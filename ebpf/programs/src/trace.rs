@@ -144,6 +144,7 @@ fn note_packet<P: Watched>(hook: u32, packet: &P) {
             (*run).came = Leg { vni: tunnel.vni, remote };
         }
         (*run).hook = hook;
+        (*run).failed_helper = 0;
         ((*run).verdict, (*run).to) = (Action::Pass as u32, 0);
         keep::<BEFORE, _>(packet, run, (&raw mut (*run).before).cast());
         (*run).draw = draw(&(*run).before, (*run).at_ns);

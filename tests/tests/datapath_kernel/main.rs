@@ -113,6 +113,7 @@ fn traced_programs_do_the_same_and_tell_it() {
     let watched = |case: &Case| kernel::takes(case) && is_traced(case.hook);
     let cases: Vec<_> = cases::all().into_iter().filter(watched).map(kernel::here).collect();
     let mut loaded = kernel::Loaded::traced().expect("the maps can be created");
+    let mut failed_helpers = BTreeSet::new();
     check(&cases, |case| {
         let outcome = match kernel::run(&mut loaded, case) {
             Ok(outcome) => outcome,
@@ -120,6 +121,7 @@ fn traced_programs_do_the_same_and_tell_it() {
         };
         let told = loaded.next_event().expect("every packet is told of");
         assert!(loaded.next_event().is_none(), "{}: told twice", case.name);
+        failed_helpers.extend((told.helper_error < 0).then_some(told.failed_helper));
         assert_eq!(told.verdict(), outcome.verdict, "{}", case.name);
         assert_eq!(told.hook(), Some(case.hook), "{}", case.name);
         assert_eq!(
@@ -141,8 +143,7 @@ fn traced_programs_do_the_same_and_tell_it() {
         outcome
     });
     // The kernel makes no room for a tunnel's headers in merged packets that it did not merge.
-    let said = loaded.said();
-    assert!(said.iter().any(|line| line.contains("refuses helper 50 of a program")), "{said:?}");
+    assert!(failed_helpers.contains(&50), "{failed_helpers:?}");
 }
 
 #[test]

@@ -5,13 +5,12 @@
 //! the process ends tracing at the next start, which swaps plain programs in as every start does.
 
 use aya::maps::{Array, MapData, RingBuf};
-use aya_log::EbpfLogger;
 use shoal_datapath::trace::{Filter, maps};
 use shoal_routing::Teller;
 use tracing::{info, warn};
 
 use crate::bpf::sys;
-use crate::bpf::traced::{Tracing, listen, read};
+use crate::bpf::traced::{Tracing, read};
 use crate::bpf_maps::maps::{failed, take};
 use crate::driver::plain;
 use crate::error::Error;
@@ -40,14 +39,7 @@ impl Dataplane {
         let events: RingBuf<MapData> = take(&mut traced.ebpf, maps::EVENTS)?;
         let lost = take(&mut traced.ebpf, maps::LOST)?;
         let events = sys::watch(events).map_err(Error::io("wait for events"))?;
-        let said = EbpfLogger::init(&mut traced.ebpf);
-        let said =
-            said.map_err(|error| Error::io("read trace events")(std::io::Error::other(error)))?;
-        let said = sys::watch(said).map_err(Error::io("wait for trace events"))?;
-        let (telling, listening) = (read(events, lost, teller.clone()), listen(said));
-        let reader = tokio::spawn(async move {
-            tokio::join!(telling, listening);
-        });
+        let reader = tokio::spawn(read(events, lost, teller.clone()));
         self.links.lock().exchange(&mut traced);
         self.tracing = Some(Tracing { plain: traced, filter: map, reader });
         if let Err(error) = self.attach_all().await {

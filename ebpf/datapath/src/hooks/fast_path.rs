@@ -99,8 +99,10 @@ pub(crate) fn deliver_request<F: Family, P: Skb, T: Tables>(
     if request.vni == 0 && ip.protocol == Protocol::Udp && ip.source_port == config.vxlan_port {
         return Err(Reason::FlowReflected);
     }
+    let is_searched = request.delivery.is_searched();
+    let request = &Request { delivery: T::untracked(request.delivery), ..*request };
     if ip.is_plain
-        && !request.delivery.is_searched()
+        && !is_searched
         && let Some(endpoint) = tables.endpoint_on(request.vni, request.mac())
         && let Some(address) = F::address_of(endpoint)
         && let key = (FlowKey { task: F::wide(address), ..request.key(ip) })
@@ -150,7 +152,10 @@ fn track_request<F: Family, P: Skb, T: Tables>(
     }
     let opens = begins(segment.flags) || kind == Kind::Udp && !is_known;
     let needs_search = match opens {
-        true => may_have_affinity(endpoint, tables) || request.is_misdirected(endpoint, tables),
+        true => {
+            may_have_affinity(endpoint.backend(), tables)
+                || request.is_misdirected(endpoint, tables)
+        }
         // After a connection's end, its port's segments may be those of another task.
         false => !is_known || flow.state().has_ended() && !flow.state().awaits_last(),
     };

@@ -3,7 +3,7 @@
 
 use crate::{
     Reason, Skb,
-    abi::{Backend, Caller, Delivery, Endpoint, FlowKey, Message, MessageKind, Request, Stage},
+    abi::{Backend, Caller, Delivery, FlowKey, Message, MessageKind, Request, Stage},
     conntrack::client_port::ClientPort,
     conntrack::flow::is_udp,
     handover::{Decision, leave_to},
@@ -41,7 +41,7 @@ pub(crate) fn report<T: SearchTables>(
 pub(crate) fn is_flow_elsewhere<F: Family, P: Skb, T: SearchTables>(
     packet: &P,
     (key, found): (&FlowKey, ClientPort),
-    (request, endpoint): (&Request, &Endpoint),
+    (request, backend): (&Request, u32),
     tables: &T,
 ) -> Result<bool, Reason> {
     let is_closed = !is_udp(key) && found.is_known();
@@ -56,7 +56,7 @@ pub(crate) fn is_flow_elsewhere<F: Family, P: Skb, T: SearchTables>(
         }
         _ if !may_search(request, tables) => false,
         _ if !is_udp(key) => !(is_closed && tables.is_noted(key, closed())),
-        _ if request.target_port == DNS && !may_have_affinity(endpoint, tables) => false,
+        _ if request.target_port == DNS && !may_have_affinity(backend, tables) => false,
         Delivery::Selected => tables.is_noted(key, Note::SESSION),
         Delivery::Sole | Delivery::MayHaveMoved | Delivery::Renewal => true,
     })
@@ -67,10 +67,10 @@ pub(crate) fn is_flow_elsewhere<F: Family, P: Skb, T: SearchTables>(
 #[inline(always)]
 pub(crate) fn is_client_elsewhere<T: SearchTables>(
     key: &FlowKey,
-    (request, endpoint): (&Request, &Endpoint),
+    (request, backend): (&Request, u32),
     tables: &T,
 ) -> bool {
-    let Some(backend) = tables.backend(endpoint.backend()).filter(|it| it.node != 0) else {
+    let Some(backend) = tables.backend(backend).filter(|it| it.node != 0) else {
         // The task is so new that it keeps no client, and this node has not written its backend.
         return tables.any_backend(request.service).is_some_and(Backend::is_sticky)
             && may_search(request, tables);
@@ -84,8 +84,8 @@ pub(crate) fn is_client_elsewhere<T: SearchTables>(
 /// Whether the task's service may have session affinity. The ingress node can hear of a task a
 /// moment before the task's own node has written its backend.
 #[inline(always)]
-pub(crate) fn may_have_affinity<T: SearchTables>(endpoint: &Endpoint, tables: &T) -> bool {
-    tables.backend(endpoint.backend()).is_none_or(|it| it.affinity != 0 || it.node == 0)
+pub(crate) fn may_have_affinity<T: SearchTables>(backend: u32, tables: &T) -> bool {
+    tables.backend(backend).is_none_or(|it| it.affinity != 0 || it.node == 0)
 }
 
 /// Decides on a request whose destination MAC belongs to no local task. Either it carries a

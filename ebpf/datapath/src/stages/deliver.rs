@@ -50,17 +50,20 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
         return Err(Reason::MeshOtherService);
     }
     key.task = F::wide(F::address_of(endpoint).ok_or_else(|| request.no_endpoint())?);
+    // An endpoint is in one of two maps. If the pointer were kept, Linux 7.3 would verify all that
+    // follows for each of them, and give up.
+    let backend = endpoint.backend();
     let is_syn = begins(segment.flags);
     let found = tables.find_client_port(&key, &flow, is_syn);
     if (!found.is_alive() || request.delivery == Delivery::Renewal)
         && segment.flags & SYN == 0
-        && miss::is_flow_elsewhere::<F, _, _>(packet, (&key, found), (request, endpoint), tables)?
+        && miss::is_flow_elsewhere::<F, _, _>(packet, (&key, found), (request, backend), tables)?
     {
-        return miss::report((endpoint.backend(), found.is_provisional()), tables);
+        return miss::report((backend, found.is_provisional()), tables);
     }
     if is_syn || is_udp(&key) && !found.is_known() {
-        if miss::is_client_elsewhere(&key, (request, endpoint), tables) {
-            return miss::report((endpoint.backend(), false), tables);
+        if miss::is_client_elsewhere(&key, (request, backend), tables) {
+            return miss::report((backend, false), tables);
         }
     } else if found.is_known() && request.delivery.is_searched() {
         tables.count(Reason::FlowSecond, add);

@@ -28,9 +28,9 @@ use shoal_datapath::{
     MacWords, Reason,
     abi::{
         ADDRESSES_MAX, Address, AddressLink, BACKENDS_MAX, BACKENDS_PAGE, BIG_RING_SIZE, Backend,
-        CachedEndpoint, Config, Counter, Counters, ELSEWHERE, ENDPOINTS_MAX, Endpoint, EndpointKey,
-        FRONTENDS_MAX, Frontend, NODES_MAX, Node, Peer, PeerKey, RING_SIZE, RINGS_MAX, Rejection,
-        Request, Ring, SERVICES_MAX, SERVICES_PAGE, UPLINKS_MAX, Uplink,
+        CachedEndpoint, Config, Counter, Counters, Delivery, ELSEWHERE, ENDPOINTS_MAX, Endpoint,
+        EndpointKey, FRONTENDS_MAX, Frontend, NODES_MAX, Node, Peer, PeerKey, RING_SIZE, RINGS_MAX,
+        Rejection, Request, Ring, SERVICES_MAX, SERVICES_PAGE, UPLINKS_MAX, Uplink,
     },
     handover::StageTables,
     node::{Clock, NodeTables, TaskTables},
@@ -41,7 +41,11 @@ use self::{
     inner::{InnerArray, InnerHash, InnerPerCpu},
     sole::sole,
 };
-use crate::{clock, notes, opaque::opaque, routes::words};
+use crate::{
+    clock, notes,
+    opaque::{opaque, untracked},
+    routes::words,
+};
 
 #[btf_map]
 static FRONTENDS: Array<Frontend, { FRONTENDS_MAX as usize }> = Array::new();
@@ -182,6 +186,12 @@ impl Clock for Maps {
 }
 
 impl StageTables for Maps {
+    #[inline(always)]
+    fn untracked(delivery: Delivery) -> Delivery {
+        // SAFETY: the value is unchanged, so it is still a discriminant of `Delivery`.
+        unsafe { core::mem::transmute::<u8, Delivery>(untracked(delivery as u64) as u8) }
+    }
+
     #[inline(always)]
     fn hand_over(&self, request: &Request) {
         if let Some(entry) = HANDOVER.get_ptr_mut(0) {

@@ -10,16 +10,12 @@ mod test_run;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use aya::maps::{Array, HashMap, Map, MapData, ProgramArray, RingBuf};
 use aya::programs::{Program, ProgramInfo, SchedClassifier, Xdp};
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader};
-use aya_log::EbpfLogger;
-use log::{Log, Metadata, Record};
-use parking_lot::Mutex;
 use shoal_datapath::abi::{Client, FLOWS_PER_SET, Stage, maps, programs, tail_calls};
 use shoal_datapath::trace::{self, Event, Filter};
 use shoal_datapath::{Reason, Verdict};
@@ -85,24 +81,6 @@ pub struct Loaded {
     flow_log: RingBuf<MapData>,
     /// What the programs tell, if they do.
     events: Option<RingBuf<MapData>>,
-    /// What they say to developers, and where it is kept.
-    said: Option<(EbpfLogger<Lines>, Lines)>,
-}
-
-/// Keeps what is logged.
-#[derive(Clone, Debug, Default)]
-struct Lines(Arc<Mutex<Vec<String>>>);
-
-impl Log for Lines {
-    fn enabled(&self, _: &Metadata<'_>) -> bool {
-        true
-    }
-
-    fn log(&self, record: &Record<'_>) {
-        self.0.lock().push(record.args().to_string());
-    }
-
-    fn flush(&self) {}
 }
 
 impl Loaded {
@@ -135,17 +113,7 @@ impl Loaded {
         loaded.array::<Filter>(trace::maps::FILTER)?.set(0, &Filter::ALL, 0)?;
         let events = loaded.ebpf.take_map(trace::maps::EVENTS).context("no events")?;
         loaded.events = Some(RingBuf::try_from(events)?);
-        let lines = Lines::default();
-        let said = EbpfLogger::init_with_logger(&mut loaded.ebpf, lines.clone())?;
-        loaded.said = Some((said, lines));
         Ok(loaded)
-    }
-
-    /// What the programs have said to developers since the last time.
-    pub fn said(&mut self) -> Vec<String> {
-        let Some((said, lines)) = &mut self.said else { return Vec::new() };
-        said.flush();
-        std::mem::take(&mut lines.0.lock())
     }
 
     /// The next event that was told.
@@ -177,7 +145,6 @@ impl Loaded {
             placement: Placement::Sets,
             stages: Vec::new(),
             events: None,
-            said: None,
         })
     }
 

@@ -3,13 +3,12 @@
 use std::io;
 
 use aya::maps::{Array, MapData, PerCpuArray, RingBuf};
-use aya_log::EbpfLogger;
-use log::Log;
 use shoal_datapath::trace::{Event, Filter};
 use shoal_routing::{Teller, Told};
 use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
+use tracing::debug;
 
 use crate::bpf::object;
 use crate::bpf::pins::Pins;
@@ -70,14 +69,6 @@ impl Drop for Tracing {
     }
 }
 
-/// Passes on to the daemon's log what the programs say to developers.
-pub(crate) async fn listen(mut said: AsyncFd<EbpfLogger<&'static dyn Log>>) {
-    while let Ok(mut ready) = said.readable_mut().await {
-        ready.get_inner_mut().flush();
-        ready.clear_ready();
-    }
-}
-
 /// Tells of events as they come.
 pub(crate) async fn read(
     mut events: AsyncFd<RingBuf<MapData>>,
@@ -93,7 +84,12 @@ pub(crate) async fn read(
                 break;
             };
             if let Ok(bytes) = (*item).try_into() {
-                teller(Told::Event(&Event::from_bytes(bytes)));
+                let event = Event::from_bytes(bytes);
+                if event.failed_helper != 0 {
+                    let (helper, error) = (event.failed_helper, event.helper_error);
+                    debug!(helper, error, "a BPF helper failed on a traced packet");
+                }
+                teller(Told::Event(&event));
             }
         }
         let now = lost.get(&0, 0).map_or(told_lost, |values| values.iter().sum());
