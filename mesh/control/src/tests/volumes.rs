@@ -345,6 +345,7 @@ impl Bed {
             }
         }
         self.store = crate::Store::restore(snapshot);
+        self.log.clear();
         let ids = shoal_api::id::IdSource::seeded(8);
         self.control = crate::Control::new(&self.store, ids, self.now, &<_>::default());
     }

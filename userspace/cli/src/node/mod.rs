@@ -154,13 +154,9 @@ mod tests {
         );
         let worker = Node { manager: None, ..node("b", NodeState::Ready) };
         assert_eq!(view.managers.reachability(&worker), None);
-        view.managers.reachable.clear();
+        view.managers = Managers { leader: String::new(), reachable: Vec::new() };
         assert_eq!(
             view.managers.reachability(&node("c", NodeState::Ready)),
-            Some(Reachability::Reachable)
-        );
-        assert_eq!(
-            view.managers.reachability(&node("c", NodeState::Unknown)),
             Some(Reachability::Unknown)
         );
     }

@@ -118,7 +118,9 @@ fn a_frontend_serves_its_own_network_and_no_vlan_beside_it() {
         assert!(ask_udp(node(1), 1).starts_with("task"));
     });
     let counters = cluster.kill();
-    let taken = ["tc_delivered", "tc_forwarded"].map(|reason| counted(&counters[0], reason));
+    // The ring is new, so a datagram for the local task first searches the other node.
+    let taken = ["tc_delivered", "tc_forwarded", "tc_second"];
+    let taken = taken.map(|reason| counted(&counters[0], reason));
     assert_eq!(taken.iter().sum::<u64>(), 1);
     assert!(counted(&counters[0], "tc_foreign") >= 20);
 }

@@ -154,7 +154,7 @@ fn one_tasks_move_is_a_few_writes_however_many_services_there_are() {
         let begin = Instant::now();
         let steps = dataplane.apply(&state.plan("n1")).await.unwrap();
         eprintln!("  one task's move: {steps} steps in {:?}", begin.elapsed());
-        assert!(steps <= 3, "{steps} steps: a ring, a backend, and one less");
+        assert!(steps <= 4, "{steps} steps: a ring, a backend, the link to it, and one less");
         // By now there are several pages of backends, and `PEERS` has grown.
         drop(dataplane);
         assert_eq!(load(&host.options).await.apply(&state.plan("n1")).await.unwrap(), 0);
