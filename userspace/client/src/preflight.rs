@@ -308,7 +308,9 @@ impl Report {
             let effect = match (problem.rejects, problem.subject) {
                 (true, _) => format!("would be rejected on {nodes}"),
                 (false, Subject::Mount) => format!("would ignore volume options on {nodes}"),
-                (false, Subject::ApiAccess) => format!("would have full API access on {nodes}"),
+                (false, Subject::ApiAccess) => {
+                    format!("would have full access to the API on {nodes}")
+                }
                 (false, _) => format!("would run without a device on {nodes}"),
             };
             let text = format!(
@@ -338,7 +340,7 @@ impl Report {
                 let (nodes, message) = (abridged(nodes.iter().cloned()), escape::terminal(message));
                 let service = display_name(service);
                 bail!(ApiBypass(format!(
-                    "tasks of {service} would have full API access on {nodes}: {message}"
+                    "tasks of {service} would have full access to the API on {nodes}: {message}"
                 )));
             }
         }

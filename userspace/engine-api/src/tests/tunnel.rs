@@ -212,7 +212,7 @@ async fn dockers_clients_get_the_preflight_check_of_every_node() {
     assert_eq!(checked.specs[0].container.as_ref().unwrap().mounts[0].source, "/srv");
 
     spec["Labels"] = json!({ "shoal.api": "read-only" });
-    let message = "tasks of web would have full API access on n2: see /srv";
+    let message = "tasks of web would have full access to the API on n2: see /srv";
     assert_eq!(
         post("/services/create", &spec, Subject::ApiAccess).await,
         (400, json!({ "message": message }))
