@@ -3,9 +3,10 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_tests::cluster::Cluster;
 use shoal_tests::needs_root;
@@ -36,6 +37,25 @@ fn peak(pid: i32) -> Result<u64> {
     Ok(field("VmHWM:")? - field("RssFile:")?)
 }
 
+/// Starts a daemon, waits until it has preloaded its BPF programs, and resets its peak memory.
+fn start_idle_daemon(cluster: &Cluster) -> i32 {
+    cluster.must(cluster.lab.start("n1"));
+    let pid = cluster.lab.daemon_pid("n1").unwrap();
+    cluster.wait("the end of the preload", 60, || {
+        let mut files = fs::read_dir(format!("/proc/{pid}/fd"))?.flatten();
+        let is_program = |target: PathBuf| target.as_os_str() == "anon_inode:bpf-prog";
+        let has_begun = files.any(|file| fs::read_link(file.path()).is_ok_and(is_program));
+        ensure!(has_begun, "no program is loaded");
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let name = fs::read_to_string(thread?.path().join("comm"))?;
+            ensure!(name.trim() != "preload", "its thread still runs");
+        }
+        Ok(())
+    });
+    fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
+    pid
+}
+
 /// Sends a head and a hundred megabytes, and gives what comes back.
 fn send(cluster: &Cluster, head: &str, piece: &[u8], end: &[u8]) -> Result<String> {
     let mut stream = UnixStream::connect(cluster.lab.api_socket("n1"))?;
@@ -58,8 +78,7 @@ fn send(cluster: &Cluster, head: &str, piece: &[u8], end: &[u8]) -> Result<Strin
 fn what_is_far_too_large_is_refused_at_once_and_held_by_nobody() {
     needs_root!();
     let cluster = Cluster::hosts("el", 1);
-    cluster.must(cluster.lab.start("n1"));
-    let pid = cluster.lab.daemon_pid("n1").unwrap();
+    let pid = start_idle_daemon(&cluster);
     let before = cluster.must(peak(pid));
     let plain = vec![b'x'; 1 << 20];
     let chunk = [b"100000\r\n", plain.as_slice(), b"\r\n"].concat();
@@ -111,8 +130,7 @@ fn thousands_of_idle_clients_hold_up_nobody_and_take_little_memory() {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
     let cluster = Cluster::hosts("ej", 1);
-    cluster.must(cluster.lab.start("n1"));
-    let pid = cluster.lab.daemon_pid("n1").unwrap();
+    let pid = start_idle_daemon(&cluster);
     let before = cluster.must(peak(pid));
     let connect = || UnixStream::connect(cluster.lab.api_socket("n1")).unwrap();
     let _idle: Vec<UnixStream> = (0..CLIENTS).map(|_| connect()).collect();
