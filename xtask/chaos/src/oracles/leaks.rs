@@ -21,6 +21,7 @@ const KEPT: [&str; 3] = ["interface ", "address ", "route "];
 pub struct Inventory {
     host: Host,
     things: BTreeSet<String>,
+    /// The daemon's open files, without one for each pinned program.
     descriptors: usize,
     processes: usize,
 }
@@ -31,7 +32,7 @@ impl Inventory {
         let cgroup = lab.cgroup(name).context("needs cgroups of version 2")?;
         // Pins of links are named by interface indexes, which change at a reboot. Link-local routes
         // come and go with a link's carrier. Pages of backends are never freed, and their number
-        // is bounded.
+        // is bounded. Optional programs are pinned on first use, in the directory of their build.
         let script = format!(
             "ip -brief link | sed 's/[@ ].*//; s/^/interface /'
              ip -oneline address show scope global | awk '{{ print \"address\", $4 }}'
@@ -39,6 +40,7 @@ impl Inventory {
                  awk '!/^fe80:/ {{ print \"route\", $1, $2, $3 }}'
              cd '{}'; find bpf -type f ! -name 'BACKENDS_[0-9]*' ! -name PINS_0 ! -name TAGS_0 \
                  ! -name 'BINDING*_0' |
+                 sed -E 's|^(bpf/programs/[^/]+)/.*|\\1|' | awk '!/^bpf.programs/ || !seen[$0]++' |
                  sed 's/-[0-9]*$//' | sort | uniq -c | sed 's/^ */pins: /'
              find state/tasks -mindepth 1 -maxdepth 1 || true
              find '{}' -mindepth 2 -type d",
@@ -51,12 +53,10 @@ impl Inventory {
         let processes = daemon::processes(&cgroup).len();
         let pid =
             lab.daemon_pid(name).with_context(|| format!("the daemon of {host} has exited"))?;
-        Ok(Self {
-            host,
-            things,
-            processes,
-            descriptors: fs::read_dir(format!("/proc/{pid}/fd"))?.count(),
-        })
+        let count = format!("find '{}/bpf/programs' -type f", lab.host_dir(name).display());
+        let programs = lab.sh(name, &count)?.lines().count();
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))?.count().saturating_sub(programs);
+        Ok(Self { host, things, descriptors, processes })
     }
 
     /// Waits until the host holds this again, and its maps have nothing of any service.
