@@ -1,4 +1,4 @@
-//! How a simulated cluster begins and is joined. Certificates and keys are stand-ins: the control
+//! How a simulated cluster begins and is joined. Certificates and keys are fakes: the control
 //! plane only compares their digests.
 
 use shoal_api::{JoinRequest, JoinTokens, NodeDescription, RootCa, SigningCa, features, token};

@@ -140,8 +140,8 @@ fn fail(world: &Arc<World>, host: Arc<Host>, away: Duration) {
     let world = world.clone();
     drop(SimRuntime::spawn(async move {
         // Often just when it hurts.
-        let patience = if world.rng.coin() { 300 } else { 0 };
-        for _ in 0..patience {
+        let max_steps = if world.rng.coin() { 300 } else { 0 };
+        for _ in 0..max_steps {
             if host.disk.has_unsynced() {
                 break;
             }

@@ -38,7 +38,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Troubles that the managers are told of: the first ones say enough.
 const TROUBLES_MAX: usize = 10;
 
-/// How often the kernel is compared with the plan: it takes some milliseconds, and what it mends is
+/// How often the kernel is compared with the plan: it takes some milliseconds, and what it fixes is
 /// rare.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 

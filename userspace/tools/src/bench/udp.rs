@@ -13,7 +13,7 @@ const WINDOW: u64 = 4;
 /// After so long a silence, a flow replaces the requests that wait.
 const SILENCE: Duration = Duration::from_millis(200);
 /// A request is lost if it has no response so long after the measurement.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The datagrams of one flow.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,7 +25,7 @@ pub struct Exchanged {
 /// Sends a request until a response comes, and returns that.
 pub fn ask(server: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let (socket, mut response) = (open(server)?, vec![0; 1_024]);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while Instant::now() < deadline {
         socket.send(request)?;
         match socket.recv(&mut response) {
@@ -65,7 +65,7 @@ pub fn flow(server: SocketAddr, request: &[u8], meter: &mut Meter<'_>) -> io::Re
         }
     }
     meter.stop_clock();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while flow.received < flow.sent && Instant::now() < deadline {
         flow.received += u64::from(receive().is_some());
     }
