@@ -70,7 +70,11 @@ impl DataplaneDriver for Dataplane {
     }
 
     fn held(&self) -> Result<Plan, DriverError> {
-        Ok(self.read()?)
+        match (&self.held, &self.wanted) {
+            // The maps are new, and no plan has been written to them.
+            (Some(empty), None) => Ok(empty.clone()),
+            _ => Ok(self.read()?),
+        }
     }
 
     async fn resync(&mut self) -> Result<usize, DriverError> {
@@ -83,6 +87,7 @@ impl DataplaneDriver for Dataplane {
             warn!(attached, "reattached BPF programs that were detached");
         }
         self.endpoints.sweep(&self.net).await?;
+        self.host_ports.refresh()?;
         if let Some(sweep) = self.tables.bindings.sweep() {
             let meter = Arc::clone(&self.meter);
             // Neither a plan nor the daemon's exit must wait for it. The next resync tries again.
@@ -223,7 +228,7 @@ impl Dataplane {
     }
 
     /// The same; see [`Tables::read`](crate::bpf_maps::tables::Tables::read) for what is `known`.
-    fn read_known(&self, known: Option<&Plan>) -> Result<Plan, Error> {
+    pub(crate) fn read_known(&self, known: Option<&Plan>) -> Result<Plan, Error> {
         let nodes = self.neighbours.read()?;
         Ok(Plan { nodes, ..self.tables.read(known)? })
     }

@@ -94,6 +94,7 @@ pub struct Dataplane {
     /// How often it was compared with what the kernel holds.
     pub(crate) compared: u32,
     pub(crate) ports: Ports,
+    pub(crate) host_ports: HostPorts,
     pub(crate) reserved_ports: ReservedPorts,
     pub(crate) host_checks: HostChecks,
     pub(crate) shortage: Mutex<Shortage>,
@@ -166,6 +167,7 @@ impl Dataplane {
         preloaded: Option<Programs>,
     ) -> Result<Self, LoadError> {
         let changing_over = make_room(pins)?;
+        let has_new_maps = !pins.has_maps();
         let mut programs = object::load(pins, &options, preloaded)?;
         if changing_over {
             // If the kernel refuses one, the other release must go on forwarding by itself.
@@ -186,11 +188,12 @@ impl Dataplane {
         let (own, sources) = (open_in(dir, maps::ADDRESSES)?, open_in(dir, maps::UPLINKS)?);
         let other_routes = OtherRoutes::new(open_in(dir, maps::OTHER_ROUTES)?);
         let route_classes = RouteClassMap::new(open_in(dir, maps::ROUTE_CLASSES)?);
-        let host_ports = HostPorts::new(open_in(dir, maps::PORT_MARKS)?);
+        let mut host_ports = HostPorts::new(open_in(dir, maps::PORT_MARKS)?);
+        host_ports.refresh()?;
         floating::remove_ceded(&net, &own).await?;
         let address_links = AddressLinks::new(open_in(dir, maps::ADDRESS_LINKS)?);
         let addresses = Addresses::new(own, sources, address_links, &options);
-        let known = (settings, addresses, other_routes, route_classes, host_ports);
+        let known = (settings, addresses, other_routes, route_classes);
         let ipsec = IpsecPolicies::open(dir, &options)?;
         let of_tasks = (EndpointTables::open(dir)?, TaskFlows::open(dir)?);
         let xdp_nics = XdpNicMap::new(open_in(dir, maps::XDP_NICS)?)?;
@@ -215,6 +218,7 @@ impl Dataplane {
             floating: FloatingIps::start(uplinks.host_view(), tables.settings.clone(), pins.maps())
                 .map_err(Error::io("open a netlink socket"))?,
             host_checks: HostChecks::start(Arc::clone(&uplinks)),
+            host_ports,
             reserved_ports: ReservedPorts::default(),
             ports: Ports::new(options.host_listeners.clone(), std::time::Instant::now()),
             options,
@@ -240,6 +244,10 @@ impl Dataplane {
             tracing: None,
             xdp_tasks: JoinSet::new(),
         };
+        if has_new_maps {
+            // This saves walking the large maps, which are empty.
+            dataplane.held = Some(dataplane.read_known(Some(&Plan::default()))?);
+        }
         if !dataplane.changing_over {
             dataplane.attach_all().await?;
             xdp_judge::prepare_next_boot(&dataplane.uplinks);

@@ -23,7 +23,7 @@ use crate::attach::links::Links;
 use crate::attach::xdp::{Wanted, XdpNics};
 use crate::bpf_maps::addresses::Addresses;
 use crate::bpf_maps::ipsec::IpsecPolicies;
-use crate::bpf_maps::own_ports::{self, HostPorts};
+use crate::bpf_maps::own_ports;
 use crate::bpf_maps::route_classes::RouteClassMap;
 use crate::bpf_maps::tables::Settings;
 use crate::error::{Error, LoadError};
@@ -70,7 +70,6 @@ struct UplinkState {
     addresses: Addresses,
     other_routes: OtherRoutes,
     route_classes: RouteClassMap,
-    host_ports: HostPorts,
     /// The data path's first, while it is there.
     all: Vec<Uplink>,
     /// The data path's as it was last.
@@ -112,12 +111,11 @@ impl Uplinks {
     pub(crate) fn new(
         options: Options,
         (links, xdp): (Arc<Mutex<Links>>, XdpNics),
-        (settings, addresses, other_routes, route_classes, host_ports): (
+        (settings, addresses, other_routes, route_classes): (
             Settings,
             Addresses,
             OtherRoutes,
             RouteClassMap,
-            HostPorts,
         ),
         ipsec: IpsecPolicies,
         data_path: Interface,
@@ -130,7 +128,6 @@ impl Uplinks {
             addresses,
             other_routes,
             route_classes,
-            host_ports,
             all: Vec::new(),
             data_path,
             attached: None,
@@ -390,7 +387,6 @@ impl UplinkState {
         let vxlan = options.vxlan_name();
         let device = seen.interfaces.iter().find(|it| it.name == vxlan);
         let device_ports = device.and_then(|it| it.vxlan?.source_ports);
-        self.host_ports.refresh()?;
         let overruled =
             seen.defaults.each_ref().map(|it| overruled(it, self.data_path.index, &indexes));
         self.settings.change(|config| {

@@ -31,7 +31,7 @@ pub(crate) fn load(
 ) -> Result<Programs, LoadError> {
     let dir = pins.maps();
     let mut programs = match preloaded {
-        Some(programs) if !maps::ALL.iter().any(|name| dir.join(name).exists()) => {
+        Some(programs) if !pins.has_maps() => {
             for name in maps::ALL {
                 let map = programs.ebpf.map(name).ok_or(Error::Object { what: "map", name })?;
                 let pinned = map.pin(dir.join(name)).map_err(io::Error::other);

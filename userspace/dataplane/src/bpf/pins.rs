@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
+use shoal_datapath::abi::maps;
 use tracing::debug;
 
 use crate::bpf::sys;
@@ -92,6 +93,11 @@ impl Pins {
     pub(crate) fn remove_maps(&self) -> Result<(), Error> {
         remove_dir(&self.maps())?;
         fs::create_dir_all(self.maps()).map_err(Error::io("create the map pin directory"))
+    }
+
+    /// Returns whether any map of this release is pinned.
+    pub(crate) fn has_maps(&self) -> bool {
+        maps::ALL.iter().any(|name| self.maps().join(name).exists())
     }
 
     /// Whether maps of another release wait for the first plan.

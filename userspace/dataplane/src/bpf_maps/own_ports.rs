@@ -12,7 +12,8 @@ use aya::maps::{Array, MapData};
 use shoal_datapath::abi::{Mark, SNAT_PORT_MIN, maps};
 use shoal_datapath::wire::protocol::Protocol;
 
-use crate::bpf_maps::maps::failed;
+use crate::bpf::sys;
+use crate::bpf_maps::maps::{failed, fd, io_failed};
 use crate::error::Error;
 use crate::host::ports;
 
@@ -64,6 +65,7 @@ impl HostPorts {
         Self { map, held: None }
     }
 
+    /// This takes milliseconds, because the kernel walks its table of all TCP connections.
     pub(crate) fn refresh(&mut self) -> Result<(), Error> {
         let mut wanted = BTreeMap::<u32, [u8; 8]>::new();
         let servers = ports::servers().into_iter().filter(|it| !it.1.is_loopback());
@@ -73,19 +75,23 @@ impl HostPorts {
             let (entry, byte) = mark.place(port);
             wanted.entry(entry).or_default()[byte] = 1;
         }
-        let changed: BTreeSet<u32> = match self.held.take() {
-            None => (Mark::HostTcp.place(0).0..=Mark::HostUdp.place(u16::MAX).0).collect(),
-            Some(held) => {
-                let all = held.keys().chain(wanted.keys()).copied();
-                all.filter(|entry| held.get(entry) != wanted.get(entry)).collect()
-            }
-        };
+        let held = self.held.take().map_or_else(|| self.read(), Ok)?;
+        let all = held.keys().chain(wanted.keys()).copied();
+        let changed: BTreeSet<u32> =
+            all.filter(|entry| held.get(entry) != wanted.get(entry)).collect();
         for entry in changed {
             let marks = wanted.get(&entry).copied().unwrap_or_default();
             self.map.set(entry, &marks, 0).map_err(failed(maps::PORT_MARKS))?;
         }
         self.held = Some(wanted);
         Ok(())
+    }
+
+    /// Reads the host's entries that are not zero. The map has marks of other kinds, too.
+    fn read(&self) -> Result<BTreeMap<u32, [u8; 8]>, Error> {
+        let (first, last) = (Mark::HostTcp.place(0).0, Mark::HostUdp.place(u16::MAX).0);
+        let used = sys::read_used(fd(&self.map), last + 1).map_err(io_failed(maps::PORT_MARKS))?;
+        Ok(used.into_iter().filter(|(entry, _)| *entry >= first).collect())
     }
 }
 

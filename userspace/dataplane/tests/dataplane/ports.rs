@@ -5,7 +5,8 @@ use std::io::ErrorKind;
 use std::net::TcpListener;
 
 use crate::common::{BlockOn as _, Host, PORT, load, plan, task};
-use shoal_datapath::abi::{ANY_IPV4, LEFT_TO_HOST};
+use aya::maps::{Array, Map, MapData};
+use shoal_datapath::abi::{ANY_IPV4, LEFT_TO_HOST, Mark, maps};
 use shoal_routing::{DataplaneDriver, Plan};
 
 #[test]
@@ -69,5 +70,30 @@ fn who_listens_on_one_address_keeps_that_one_alone() {
         assert!(told[0].starts_with("port 8080/tcp is not published on the loopback"), "{told:?}");
         let elsewhere = TcpListener::bind(("10.88.0.1", PORT));
         assert_eq!(elsewhere.unwrap_err().kind(), ErrorKind::AddrInUse, "it is published there");
+    });
+}
+
+#[test]
+fn snat_skips_the_ports_of_the_hosts_servers_until_they_close() {
+    needs_root!();
+    let host = Host::alone();
+    host.ns.block_on(|| async {
+        let is_marked = |port| {
+            let map = MapData::from_pin(host.pin_dir().join("maps").join(maps::PORT_MARKS));
+            let marks = Array::<_, [u8; 8]>::try_from(Map::Array(map.unwrap())).unwrap();
+            let (entry, byte) = Mark::HostTcp.place(port);
+            marks.get(&entry, 0).unwrap()[byte] != 0
+        };
+        let first = TcpListener::bind(("0.0.0.0", 2_000)).unwrap();
+        let mut dataplane = load(&host.options).await;
+        let _second = TcpListener::bind(("0.0.0.0", 3_000)).unwrap();
+        assert_eq!([2_000, 3_000].map(is_marked), [true, false]);
+        dataplane.resync().await.unwrap();
+        assert_eq!([2_000, 3_000].map(is_marked), [true, true]);
+
+        // The next daemon clears the marks that this one has left.
+        drop((dataplane, first));
+        let _dataplane = load(&host.options).await;
+        assert_eq!([2_000, 3_000].map(is_marked), [false, true]);
     });
 }
