@@ -7,20 +7,24 @@
 use std::ffi::c_long;
 
 use libmimalloc_sys::{
-    mi_option_arena_eager_commit, mi_option_purge_delay, mi_option_set, mi_option_t,
+    mi_option_arena_eager_commit, mi_option_arena_purge_immediate_size, mi_option_purge_delay,
+    mi_option_set, mi_option_t,
 };
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The options that differ from mimalloc's defaults.
-const OPTIONS: [(mi_option_t, c_long); 2] = [
+const OPTIONS: [(mi_option_t, c_long); 3] = [
     // Memory comes piece by piece, where the kernel would give huge pages for a whole arena at
     // once. Of a small daemon, 40 MB were never used.
     (mi_option_arena_eager_commit, 0),
     // In milliseconds. The default is a second, after which a daemon that has started and become
     // quiet does not come by any more to give back what its start took.
     (mi_option_purge_delay, 10),
+    // In KiB. Larger blocks return to the kernel at once: otherwise small objects settle in the
+    // 50 MB that parsing the BPF object has freed, and keep them resident.
+    (mi_option_arena_purge_immediate_size, 768),
 ];
 
 /// The C library calls what stands here before `main`, where the first arena would be there

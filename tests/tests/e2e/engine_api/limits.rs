@@ -19,6 +19,8 @@ const SOON: Duration = Duration::from_secs(5);
 const COMMAND_MAX: u32 = 400_000;
 /// Kilobytes that the daemon may grow by.
 const DAEMON_MAX: u64 = 16_000;
+/// Kilobytes that an idle daemon may hold. Parsing the BPF object takes more for a moment.
+const IDLE_MAX: u64 = 40_000;
 
 /// How long the lab's binary may take to refuse. Cargo names its directory after its profile.
 fn allowed(cluster: &Cluster) -> Duration {
@@ -26,15 +28,17 @@ fn allowed(cluster: &Cluster) -> Duration {
     if is_release { PROMISED } else { SOON }
 }
 
+/// Returns a field of a process's status, in kilobytes.
+fn memory(pid: i32, name: &'static str) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).context(name)?;
+    Ok(line.trim().trim_end_matches(" kB").parse()?)
+}
+
 /// The most that a process has ever held, in kilobytes, without the pages of its executable: a
 /// debug build maps megabytes of them while it starts and for its first request.
 fn peak(pid: i32) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let field = |name| -> Result<u64> {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)).context(name)?;
-        Ok(line.trim().trim_end_matches(" kB").parse()?)
-    };
-    Ok(field("VmHWM:")? - field("RssFile:")?)
+    Ok(memory(pid, "VmHWM:")? - memory(pid, "RssFile:")?)
 }
 
 /// Starts a daemon, waits until it has preloaded its BPF programs, and resets its peak memory.
@@ -52,6 +56,8 @@ fn start_idle_daemon(cluster: &Cluster) -> i32 {
         }
         Ok(())
     });
+    let held = cluster.must(memory(pid, "RssAnon:"));
+    assert!(held < IDLE_MAX, "the idle daemon holds {held} kB");
     fs::write(format!("/proc/{pid}/clear_refs"), "5").unwrap();
     pid
 }
