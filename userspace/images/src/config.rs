@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::digest::Digest;
+use crate::go_json::{self, like_go};
 
 /// Bytes of a manifest or configuration; the largest ones have some ten thousand.
 pub(crate) const DESCRIPTION_MAX: u64 = 4 << 20;
@@ -24,7 +25,7 @@ pub struct ImageConfig {
     #[serde(default)]
     pub created: Option<String>,
     /// How it is to be run.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "like_go")]
     config: Option<RunConfig>,
     rootfs: RootFs,
 }
@@ -38,7 +39,7 @@ struct RootFs {
 
 /// How an image is to be run where nobody says otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
+#[serde(default)]
 pub struct RunConfig {
     /// `USER[:GROUP]`.
     pub user: Option<String>,
@@ -49,14 +50,17 @@ pub struct RunConfig {
     /// Its end.
     pub cmd: Option<Vec<String>>,
     /// Working directory.
+    #[serde(rename = "workingdir")]
     pub working_dir: Option<String>,
     /// Directories that are volumes.
     pub volumes: Option<BTreeMap<String, serde_json::Value>>,
     /// What it is labelled with.
     pub labels: Option<BTreeMap<String, String>>,
     /// What asks it to stop.
+    #[serde(rename = "stopsignal")]
     pub stop_signal: Option<String>,
     /// How to find out whether it works.
+    #[serde(deserialize_with = "like_go")]
     pub healthcheck: Option<HealthCheck>,
     /// What runs checks that are text; `/bin/sh -c` where it is not said.
     pub shell: Option<Vec<String>>,
@@ -64,7 +68,7 @@ pub struct RunConfig {
 
 /// A command that tells whether a task works.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
+#[serde(default)]
 pub struct HealthCheck {
     /// `CMD` and arguments, `CMD-SHELL` and a text, or `NONE`.
     pub test: Vec<String>,
@@ -73,8 +77,10 @@ pub struct HealthCheck {
     /// Nanoseconds that one may take.
     pub timeout: u64,
     /// Nanoseconds in which failures do not count.
+    #[serde(rename = "startperiod")]
     pub start_period: u64,
     /// Nanoseconds between two runs in that time.
+    #[serde(rename = "startinterval")]
     pub start_interval: u64,
     /// Failures in a row until the task counts as broken.
     pub retries: u32,
@@ -135,6 +141,11 @@ fn known<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Descriptor>, 
 }
 
 impl ImageConfig {
+    /// Parses a configuration as Docker does, which accepts its keys in any case.
+    pub(crate) fn parse(json: &[u8]) -> serde_json::Result<Self> {
+        go_json::from_object(serde_json::from_slice(json)?)
+    }
+
     /// How the image is to be run.
     #[must_use]
     pub fn run(&self) -> RunConfig {
@@ -270,5 +281,18 @@ mod tests {
             serde_json::from_str::<Manifest>(&text).unwrap().manifests.len()
         };
         assert_eq!(list(&[&format!("sha512:{long}"), known.as_str()]), 1);
+    }
+
+    #[test]
+    fn keys_have_any_case_and_null_means_absent() {
+        let json = br#"{"OS":"linux","RootFS":{"diff_ids":[]},"Config":{"user":"7","User":null,
+            "EntryPoint":["a"],"workingdir":"/w","Labels":{"Case":"kept"},
+            "HealthCheck":{"test":["NONE"],"startPeriod":5,"Retries":null}}}"#;
+        let run = ImageConfig::parse(json).unwrap().run();
+        assert_eq!((run.user.as_deref(), run.working_dir.as_deref()), (Some("7"), Some("/w")));
+        assert_eq!(run.entrypoint.unwrap(), ["a"]);
+        assert_eq!(run.labels.unwrap()["Case"], "kept");
+        let health = run.healthcheck.unwrap();
+        assert_eq!((health.test.len(), health.start_period), (1, 5));
     }
 }

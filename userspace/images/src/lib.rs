@@ -9,6 +9,7 @@ mod budget;
 mod config;
 mod digest;
 mod error;
+mod go_json;
 mod images;
 mod inside;
 mod load;

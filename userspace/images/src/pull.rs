@@ -426,8 +426,9 @@ pub(crate) fn read_manifest(bytes: &[u8]) -> Result<Manifest, ImageError> {
 
 /// Reads a configuration that this host can run.
 pub(crate) fn read_config(json: &[u8], host: &Platform) -> Result<ImageConfig, ImageError> {
-    let config: ImageConfig = serde_json::from_slice(json).map_err(|error| {
-        ImageError::Unreadable { what: "configuration", reason: error.to_string() }
+    let config = ImageConfig::parse(json).map_err(|error| ImageError::Unreadable {
+        what: "configuration",
+        reason: error.to_string(),
     })?;
     let image = &config.platform;
     // Images of old tools do not say it.

@@ -275,7 +275,7 @@ impl Images {
         if let Some(config) = manifest.config.filter(|config| config.size <= DESCRIPTION_MAX) {
             // Without it the image may run anywhere, and each node finds out by itself.
             let json = repository.whole(&config).await.unwrap_or_default();
-            platforms.extend(serde_json::from_slice(&json).map(|it: ImageConfig| it.platform));
+            platforms.extend(ImageConfig::parse(&json).map(|it| it.platform));
         }
         // Beside images there are statements about them, for an unknown machine.
         platforms.retain(|it| !it.architecture.is_empty() && it.architecture != "unknown");

@@ -13,8 +13,9 @@ use reqwest::Client;
 use shoal_api::text;
 
 use super::insecure::Insecure;
+use super::manifest_cache::ManifestCache;
 use super::response::{RegistryError, innermost};
-use super::trust;
+use super::{proxy, trust};
 
 /// How long a connection may take to be made.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,6 +32,7 @@ pub(crate) struct Registries {
     mirrors: Vec<String>,
     /// Docker's directory of certificates.
     certificates: PathBuf,
+    pub(super) manifests: ManifestCache,
 }
 
 /// Where to ask, and with what.
@@ -57,7 +59,12 @@ impl Registries {
     /// * `mirrors` - `https://HOST[:PORT]`.
     pub(crate) fn new(insecure: &[String], mirrors: &[String], certificates: PathBuf) -> Self {
         let mirrors = mirrors.iter().map(|it| it.trim_end_matches('/').to_owned()).collect();
-        Self { insecure: Insecure::new(insecure), mirrors, certificates }
+        Self {
+            insecure: Insecure::new(insecure),
+            mirrors,
+            certificates,
+            manifests: ManifestCache::default(),
+        }
     }
 
     /// The ways to a registry, in the order in which they are tried.
@@ -100,6 +107,7 @@ fn client(directory: &Path, any_certificate: bool) -> Result<Client, RegistryErr
         ))
     };
     let mut builder = Client::builder()
+        .proxy(proxy::from_environment())
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));

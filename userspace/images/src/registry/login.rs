@@ -3,7 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
-use serde_json::{Map, Value};
+
+use crate::go_json;
 
 /// A login for one registry.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
@@ -28,11 +29,7 @@ impl Login {
     pub fn read(registry_auth: &str) -> Option<Self> {
         // With padding or without: clients differ.
         let json = URL_SAFE_NO_PAD.decode(registry_auth.trim_end_matches('=')).ok()?;
-        // An engine takes keys in any case, and a null for nothing; libraries rely on both.
-        let fields: Map<String, Value> = serde_json::from_slice(&json).ok()?;
-        let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
-        let fields = fields.map(|(key, value)| (key.to_lowercase(), value));
-        let login: Self = serde_json::from_value(fields.collect()).ok()?;
+        let login: Self = go_json::from_object(serde_json::from_slice(&json).ok()?).ok()?;
         let names = [&login.user, &login.identity_token, &login.registry_token];
         names.iter().any(|name| !name.is_empty()).then_some(login)
     }

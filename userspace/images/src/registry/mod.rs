@@ -5,9 +5,11 @@
 //!
 //! Source: OCI distribution-spec, `spec.md`.
 
+use std::collections::BTreeMap;
+
 use parking_lot::Mutex;
 use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue, RANGE};
-use reqwest::{Response, StatusCode};
+use reqwest::{Method, Response, StatusCode, Url};
 use serde::Deserialize;
 use shoal_api::Reference;
 
@@ -19,6 +21,8 @@ mod check;
 mod endpoints;
 mod insecure;
 mod login;
+mod manifest_cache;
+mod proxy;
 mod response;
 mod trust;
 
@@ -26,6 +30,7 @@ pub(crate) use self::check::check_login;
 use self::endpoints::Endpoint;
 pub(crate) use self::endpoints::Registries;
 pub use self::login::Login;
+use self::manifest_cache::ManifestCache;
 pub(crate) use self::response::RegistryError;
 use self::response::{COMPLAINT_MAX, head, innermost, is_busy, wait};
 
@@ -35,6 +40,10 @@ const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \
                          application/vnd.oci.image.manifest.v1+json, \
                          application/vnd.docker.distribution.manifest.v2+json";
 
+/// The most requests for one resource. Each origin on its way takes up to three: one without a
+/// token, one with an expired token, and one with a new token.
+const REQUESTS_MAX: usize = 6;
+
 /// A repository that answered.
 pub(crate) struct Repository {
     endpoint: Endpoint,
@@ -42,8 +51,9 @@ pub(crate) struct Repository {
     number: usize,
     reference: Reference,
     login: Option<Login>,
-    /// What the registry wants to see with each question, once it has said so.
-    authorization: Mutex<Option<HeaderValue>>,
+    /// The `Authorization` header for each origin that has asked for one.
+    authorizations: Mutex<BTreeMap<String, HeaderValue>>,
+    manifests: ManifestCache,
 }
 
 /// A blob on its way.
@@ -90,8 +100,9 @@ impl Repository {
             }
             // The login is for the registry alone.
             let login = login.filter(|_| !endpoint.is_mirror).cloned();
-            let (reference, authorization) = (reference.clone(), Mutex::default());
-            let repository = Self { endpoint, number, reference, login, authorization };
+            let (reference, authorizations) = (reference.clone(), Mutex::default());
+            let manifests = registries.manifests.clone();
+            let repository = Self { endpoint, number, reference, login, authorizations, manifests };
             match repository.named().await {
                 Ok(manifest) => return Ok((repository, manifest)),
                 Err(error) if repository.endpoint.is_mirror => {
@@ -114,7 +125,11 @@ impl Repository {
     /// The manifest that the reference names.
     async fn named(&self) -> Result<Vec<u8>, RegistryError> {
         let name = self.reference.digest().or_else(|| self.reference.tag());
-        let bytes = self.manifest(name.expect("a reference has a tag or a digest")).await?;
+        let name = name.expect("a reference has a tag or a digest");
+        let bytes = match self.unchanged(name).await? {
+            Some(bytes) => bytes,
+            None => self.manifest(name).await?,
+        };
         if let Some(digest) = self.reference.digest() {
             let refused = |reason: String| RegistryError::Refused(reason);
             let wanted = Digest::parse(digest).map_err(|error| refused(error.to_string()))?;
@@ -127,14 +142,44 @@ impl Repository {
 
     /// The manifest at another digest of the repository, which the caller compares.
     pub(crate) async fn manifest_at(&self, digest: &Digest) -> Result<Vec<u8>, RegistryError> {
-        self.manifest(digest.as_str()).await
+        match self.manifests.get(&self.url(), digest.as_str()) {
+            Some(bytes) => Ok(bytes),
+            None => self.manifest(digest.as_str()).await,
+        }
+    }
+
+    /// Returns a cached manifest if the registry confirms that the name still stands for it.
+    async fn unchanged(&self, name: &str) -> Result<Option<Vec<u8>>, RegistryError> {
+        if !self.manifests.has_any_of(&self.url()) {
+            return Ok(None);
+        }
+        match self.request_manifest(Method::HEAD, name).await {
+            Ok(response) => {
+                let digest = response.headers().get("docker-content-digest");
+                Ok(digest.and_then(|it| self.manifests.get(&self.url(), it.to_str().ok()?)))
+            }
+            Err(error @ RegistryError::Away(_)) => Err(error),
+            // Only the response to a GET has the reason.
+            Err(_) => Ok(None),
+        }
+    }
+
+    async fn request_manifest(
+        &self,
+        method: Method,
+        name: &str,
+    ) -> Result<Response, RegistryError> {
+        let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(MANIFESTS))]);
+        self.request(method, &format!("manifests/{name}"), headers).await
     }
 
     async fn manifest(&self, name: &str) -> Result<Vec<u8>, RegistryError> {
-        let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(MANIFESTS))]);
-        let mut answer = self.get(&format!("manifests/{name}"), headers).await?;
+        let mut answer = self.request_manifest(Method::GET, name).await?;
         match head(&mut answer, DESCRIPTION_MAX).await.map_err(RegistryError::Away)? {
-            (bytes, true) => Ok(bytes),
+            (bytes, true) => {
+                self.manifests.put(&self.url(), &bytes);
+                Ok(bytes)
+            }
             (_, false) => Err(RegistryError::Refused(format!(
                 "its manifest has more than {DESCRIPTION_MAX} bytes"
             ))),
@@ -148,7 +193,7 @@ impl Repository {
             let range = HeaderValue::try_from(format!("bytes={offset}-"));
             headers.insert(RANGE, range.expect("digits are fit for a header"));
         }
-        let response = self.get(&format!("blobs/{digest}"), headers).await?;
+        let response = self.request(Method::GET, &format!("blobs/{digest}"), headers).await?;
         let is_from_start = response.status() != StatusCode::PARTIAL_CONTENT;
         Ok(Blob { response, is_from_start })
     }
@@ -165,34 +210,57 @@ impl Repository {
         }
     }
 
-    /// Asks, and once more with what the registry wants to see.
-    async fn get(&self, what: &str, headers: HeaderMap) -> Result<Response, RegistryError> {
-        let url = format!("{}/v2/{}/{what}", self.endpoint.base, self.reference.path());
-        let mut has_been_told = false;
-        loop {
-            let mut request = self.endpoint.client.get(&url).headers(headers.clone());
-            if let Some(authorization) = self.authorization.lock().clone() {
+    fn url(&self) -> String {
+        format!("{}/v2/{}", self.endpoint.base, self.reference.path())
+    }
+
+    /// Sends a request, and repeats it with the authorization that a server asks for. A server to
+    /// which the registry redirects gets a token of its own, and never the login.
+    async fn request(
+        &self,
+        method: Method,
+        what: &str,
+        headers: HeaderMap,
+    ) -> Result<Response, RegistryError> {
+        let origin_of = |url: &Url| url.origin().ascii_serialization();
+        let away = |reason: String| {
+            let registry = self.reference.domain();
+            RegistryError::Away(format!("registry {registry} does not respond: {reason}"))
+        };
+        let url = Url::parse(&format!("{}/{what}", self.url()));
+        let mut url = url.map_err(|error| away(error.to_string()))?;
+        let (own, mut renewed) = (origin_of(&url), None);
+        for _ in 0..REQUESTS_MAX {
+            let request = self.endpoint.client.request(method.clone(), url.clone());
+            let mut request = request.headers(headers.clone());
+            if let Some(authorization) = self.authorizations.lock().get(&origin_of(&url)) {
                 request = request.header(AUTHORIZATION, authorization);
             }
-            let answer = request.send().await.map_err(|error| {
-                let (registry, reason) = (self.reference.domain(), innermost(&error));
-                RegistryError::Away(format!("registry {registry} does not respond: {reason}"))
-            })?;
-            if answer.status().is_success() {
-                return Ok(answer);
+            let response = request.send().await.map_err(|error| away(innermost(&error)))?;
+            if response.status().is_success() {
+                return Ok(response);
             }
-            if answer.status() != StatusCode::UNAUTHORIZED || has_been_told {
-                return Err(self.explain(answer).await);
+            let origin = origin_of(response.url());
+            if response.status() != StatusCode::UNAUTHORIZED || renewed.as_ref() == Some(&origin) {
+                return Err(self.explain(response).await);
+            }
+            if origin != origin_of(&url) {
+                // The client drops the header at a redirect, so the next request skips that.
+                url = response.url().clone();
+                if self.authorizations.lock().contains_key(&origin) {
+                    continue;
+                }
             }
             let question = authorization::Question {
                 endpoint: &self.endpoint,
                 repository: self.reference.path(),
-                login: self.login.as_ref(),
+                login: self.login.as_ref().filter(|_| origin == own),
             };
-            let told = question.answer(answer.headers()).await?.ok_or_else(|| self.denied())?;
-            *self.authorization.lock() = Some(told);
-            has_been_told = true;
+            let header = question.answer(response.headers()).await?.ok_or_else(|| self.denied())?;
+            self.authorizations.lock().insert(origin.clone(), header);
+            renewed = Some(origin);
         }
+        Err(self.denied())
     }
 
     /// What went wrong, in Docker's words where it has some.

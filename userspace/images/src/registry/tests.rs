@@ -90,6 +90,44 @@ async fn a_token_is_had_from_where_the_refusal_says() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_target_of_a_redirect_gets_a_token_of_its_own_and_never_the_login() {
+    let target = with_token((200, "", r#"{"token":"good"}"#));
+    let location: &str = format!("location: http://{}/v2/a/manifests/1\r\n", target.addr).leak();
+    let front = Server::new(move |_, _| (307, location, ""));
+    let login = Login { user: "robot".into(), password: "p".into(), ..Login::default() };
+    assert_eq!(front.open(Some(&login)).await.as_deref(), Ok(b"{}".as_slice()));
+    let asked = target.asked.lock().join("\n");
+    assert!(!asked.contains("robot") && !asked.contains("Basic"), "{asked}");
+    assert!(!front.asked.lock().join("\n").contains("Bearer"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_manifest_is_fetched_again_only_if_it_has_changed_or_is_refused() {
+    let current = Arc::new(Mutex::new((200, "{}")));
+    let served = Arc::clone(&current);
+    let server = Server::new(move |line, _| {
+        let (status, body) = *served.lock();
+        let header = format!("docker-content-digest: {}\r\n", Digest::of(body.as_bytes()));
+        (status, header.leak(), if line.starts_with("HEAD") { "" } else { body })
+    });
+    let reference = Reference::parse(&format!("{}/team/app", server.addr)).unwrap();
+    let registries = Registries::default();
+    let check = async |response: (u16, &'static str), methods: &[&str]| {
+        *current.lock() = response;
+        let manifest = Repository::open(&reference, None, &registries, 0).await.ok();
+        let expected = (response.0 == 200).then_some(response.1.as_bytes());
+        assert_eq!(manifest.as_ref().map(|(_, bytes)| &bytes[..]), expected);
+        let asked = std::mem::take(&mut *server.asked.lock());
+        let asked = asked.iter().filter(|it| it.contains("/manifests/"));
+        assert_eq!(Vec::from_iter(asked.filter_map(|it| it.split(' ').next())), methods);
+    };
+    check((200, "{}"), &["GET"]).await;
+    check((200, "{}"), &["HEAD"]).await;
+    check((200, "{ }"), &["HEAD", "GET"]).await;
+    check((403, "{ }"), &["HEAD", "GET"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_manifest_has_a_limit() {
     let endless: &str = " ".repeat((4 << 20) + 1).leak();
     let refused = Server::new(move |_, _| (200, "", endless)).open(None).await.unwrap_err();
@@ -206,8 +244,10 @@ fn with_tls(certificate: &[PathBuf; 2], client: Option<&Path>) -> Registry {
 async fn ask_by_tls(registry: &Registry, directory: &Path) -> Result<Vec<u8>, RegistryError> {
     let endpoint = Endpoint::trusting(directory, &format!("https://{}", registry.addr))?;
     let reference = Reference::parse(&registry.name("app")).unwrap();
-    let authorization = Mutex::default();
-    Repository { endpoint, number: 0, reference, login: None, authorization }.named().await
+    let (authorizations, manifests) = Default::default();
+    Repository { endpoint, number: 0, reference, login: None, authorizations, manifests }
+        .named()
+        .await
 }
 
 /// A file as it is, and as a shell of Windows writes it.

@@ -1,6 +1,6 @@
 //! Queries of the store's images, for tasks and users.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 
 use shoal_api::Reference;
@@ -57,7 +57,11 @@ impl Store {
     /// An image with its layers, if it is here.
     pub(crate) fn ready(&self, image: &Digest) -> Option<Ready> {
         let config = self.config(image)?;
-        let layers = config.layers().iter().rev().map(|layer| self.layer(layer)).collect();
+        // Overlayfs refuses a repeated directory. A layer's uppermost occurrence hides or provides
+        // everything that its lower ones would.
+        let mut seen = HashSet::new();
+        let layers = config.layers().iter().rev().filter(|layer| seen.insert(*layer));
+        let layers = layers.map(|layer| self.layer(layer)).collect();
         Some(Ready { image: image.clone(), config: config.run(), layers })
     }
 
@@ -136,7 +140,7 @@ impl Store {
         tasks: Vec<String>,
     ) -> Option<Known> {
         let json = self.config_file(image)?;
-        let config: ImageConfig = serde_json::from_slice(&json).ok()?;
+        let config = ImageConfig::parse(&json).ok()?;
         let references = names.iter().filter_map(|(name, meaning)| {
             Some((Reference::parse(name).ok()?, meaning.manifest.as_ref()))
         });

@@ -125,7 +125,7 @@ impl Store {
 
     /// An image's configuration, if the image is here.
     pub(crate) fn config(&self, image: &Digest) -> Option<ImageConfig> {
-        serde_json::from_slice(&self.config_file(image)?).ok()
+        ImageConfig::parse(&self.config_file(image)?).ok()
     }
 
     /// The configuration's own bytes.

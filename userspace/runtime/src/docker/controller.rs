@@ -13,7 +13,7 @@ use bollard::models::{
     ContainerStateStatusEnum as Status, HealthConfig, ImageInspect,
 };
 use shoal_api::{ContainerSpec, Task, template};
-use shoal_images::{HealthCheck, Login, RunConfig};
+use shoal_images::{HealthCheck, ImageError, Login, RunConfig};
 use shoal_shim::protocol::Uncover;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -254,13 +254,16 @@ impl Controller for DockerController {
         let options = self.container().pull_options;
         let login = options.and_then(|options| Login::read(&options.registry_auth));
         let pull = || image::pull(&node.engine, &image, prefer_local, login.as_ref());
-        patiently(Some(ENGINE_TIMEOUT), pull).await?;
-        let mut plan = Uncover::default();
-        // Without one, the engine says what is missing when it is told to use it.
-        if let Some(image) = patiently(Some(ENGINE_TIMEOUT), || node.engine.image(&image)).await? {
-            plan = image_volumes::add_placeholders(&mut body, &self.container().mounts, &image);
-            self.fill_in(&mut body, image)?;
+        let reason = patiently(Some(ENGINE_TIMEOUT), pull).await?;
+        let Some(found) = patiently(Some(ENGINE_TIMEOUT), || node.engine.image(&image)).await?
+        else {
+            return Err(ExecutorError(ImageError::NoSuchImage { name: image, reason }.to_string()));
+        };
+        if let Some(error) = reason {
+            tracing::warn!(%image, %error, "image pull failed; using the cached image");
         }
+        let plan = image_volumes::add_placeholders(&mut body, &self.container().mounts, &found);
+        self.fill_in(&mut body, found)?;
         let (id, starter) = patiently(Some(ENGINE_TIMEOUT), || self.make(body.clone())).await?;
         self.uncover(&starter, &plan).await?;
         self.inject_secrets(&starter, files).await?;

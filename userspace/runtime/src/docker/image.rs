@@ -8,8 +8,8 @@ use shoal_images::Login;
 
 use super::engine::{Engine, EngineError};
 
-/// Gets the image unless what is there must be the same. An image that could not be got is no error
-/// here: whoever needs it finds out.
+/// Pulls the image unless the cached one must be the same. Returns the reason if the registry has
+/// refused it, which matters only if no image is cached.
 ///
 /// * `prefer_local` - what is there will do, whatever its name means by now.
 pub(super) async fn pull(
@@ -17,19 +17,16 @@ pub(super) async fn pull(
     image: &str,
     prefer_local: bool,
     login: Option<&Login>,
-) -> Result<(), EngineError> {
+) -> Result<Option<String>, EngineError> {
     let reference = Reference::parse(image).ok();
     let is_pinned = reference.as_ref().is_some_and(|reference| reference.digest().is_some());
     if (is_pinned || prefer_local) && engine.image(image).await?.is_some() {
-        return Ok(());
+        return Ok(None);
     }
     // Without a tag, the engine would get all that there are.
     let name = reference.map_or_else(|| image.to_owned(), |reference| reference.familiar());
     match engine.pull(&name, login).await {
-        Err(error) if !error.is_away() => {
-            tracing::warn!(%image, %error, "image pull failed; using the cached image");
-            Ok(())
-        }
-        result => result,
+        Err(error) if !error.is_away() => Ok(Some(error.to_string())),
+        result => result.map(|()| None),
     }
 }
