@@ -9,7 +9,7 @@ use std::ops::Deref;
 use prost::Message;
 use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
-use shoal_api::{Batch, Change, Cluster, Kind, Network, Removal, Task, change};
+use shoal_api::{Batch, Change, Cluster, Kind, Network, Removal, Service, Task, change};
 
 use crate::id::Id;
 use crate::store::{Store, Stored};
@@ -72,6 +72,8 @@ pub(crate) struct Draft<'a> {
     /// Size of all staged objects.
     bytes: usize,
     journal: Vec<Touched>,
+    /// The services that get a new version even if they are unchanged.
+    rewritten: Vec<Id>,
     now: Timestamp,
 }
 
@@ -85,7 +87,14 @@ impl Deref for Draft<'_> {
 
 impl<'a> Draft<'a> {
     pub(crate) fn new(base: &'a Store, now: Timestamp) -> Self {
-        Self { base, store: base.clone(), bytes: 0, journal: Vec::new(), now }
+        Self {
+            base,
+            store: base.clone(),
+            bytes: 0,
+            journal: Vec::new(),
+            rewritten: Vec::new(),
+            now,
+        }
     }
 
     /// The instant of this step.
@@ -121,11 +130,22 @@ impl<'a> Draft<'a> {
         self.put_over(old, new);
     }
 
+    /// Stores a service, and raises its version even if it is unchanged. Docker's clients expect
+    /// that of every update.
+    pub(crate) fn rewrite(&mut self, service: Service) {
+        let id = Id::of(&service.id);
+        self.rewritten.push(id);
+        self.stage(self.store.stored(Kind::Service, &id), service.into());
+    }
+
     /// * `old` - the object as it is stored now.
     fn put_over(&mut self, old: Option<Stored>, new: Stored) {
-        if old.as_ref() == Some(&new) {
-            return;
+        if old.as_ref() != Some(&new) {
+            self.stage(old, new);
         }
+    }
+
+    fn stage(&mut self, old: Option<Stored>, new: Stored) {
         if let Some(old) = &old
             && self.store.is_staged(new.kind(), &new.key())
         {
@@ -201,7 +221,9 @@ impl<'a> Draft<'a> {
             let old = self.base.stored(kind, &id);
             let change = match (old, new) {
                 (None, None) => continue,
-                (old, Some(new)) if old.as_ref() == Some(&new) => continue,
+                (old, Some(new)) if old.as_ref() == Some(&new) && !self.rewritten.contains(&id) => {
+                    continue;
+                }
                 (_, Some(new)) => {
                     only_removals = false;
                     change::Change::Put(new.into_object())

@@ -91,25 +91,11 @@ enum Verb {
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Initialize a cluster with this node as its first manager.
-    Init(Box<init::Args>),
-    /// Join a cluster.
-    Join(join::Args),
-    /// Show or rotate the join token for new nodes.
-    JoinToken(join_token::Args),
-    /// Leave the cluster: stop this node's tasks and delete its cluster state.
-    Leave(leave::Args),
-    /// Unlock this manager; the key is read from the terminal or standard input.
-    Unlock,
-    /// Show or rotate the unlock key.
-    UnlockKey(unlock_key::Args),
-    /// Show or rotate the cluster's root CA certificate.
-    Ca(ca::Args),
-    /// Update the cluster's settings.
-    ///
-    /// Omitted options keep their values; the defaults shown are those of a new cluster.
-    #[command(arg_required_else_help = true)]
-    Update(update::Args),
+    #[command(flatten)]
+    Cluster(ClusterVerb),
+    /// Manage the cluster with Docker's spelling: `shoal swarm init` is `shoal init`.
+    #[command(subcommand, hide = true)]
+    Swarm(ClusterVerb),
     /// Back up this manager's state to an encrypted file, while it runs.
     Backup(backup::Args),
     /// Restore a backup to this node, which must not be part of a cluster.
@@ -208,6 +194,30 @@ enum Verb {
     Responder(responder::Args),
 }
 
+/// The verbs that Docker has below `docker swarm`.
+#[derive(Subcommand)]
+enum ClusterVerb {
+    /// Initialize a cluster with this node as its first manager.
+    Init(Box<init::Args>),
+    /// Join a cluster.
+    Join(join::Args),
+    /// Show or rotate the join token for new nodes.
+    JoinToken(join_token::Args),
+    /// Leave the cluster: stop this node's tasks and delete its cluster state.
+    Leave(leave::Args),
+    /// Unlock this manager; the key is read from the terminal or standard input.
+    Unlock,
+    /// Show or rotate the unlock key.
+    UnlockKey(unlock_key::Args),
+    /// Show or rotate the cluster's root CA certificate.
+    Ca(ca::Args),
+    /// Update the cluster's settings.
+    ///
+    /// Omitted options keep their values; the defaults shown are those of a new cluster.
+    #[command(arg_required_else_help = true)]
+    Update(update::Args),
+}
+
 /// The verbs that act on the host itself, which whoever embeds this brings.
 #[derive(Clone, Copy, Debug)]
 pub struct HostVerbs {
@@ -283,14 +293,16 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
     runtime.block_on(async {
         let client = Client::new(daemon, |notice| eprintln!("{notice}"));
         match cli.verb {
-            Verb::Init(args) => init::run(&client, *args).await,
-            Verb::Join(args) => join::run(&client, args).await,
-            Verb::JoinToken(args) => join_token::run(&client, args).await,
-            Verb::Leave(args) => leave::run(&client, args).await,
-            Verb::Unlock => unlock::run(&client).await,
-            Verb::UnlockKey(args) => unlock_key::run(&client, args).await,
-            Verb::Ca(args) => ca::run(&client, args).await,
-            Verb::Update(args) => update::run(&client, args).await,
+            Verb::Cluster(verb) | Verb::Swarm(verb) => match verb {
+                ClusterVerb::Init(args) => init::run(&client, *args).await,
+                ClusterVerb::Join(args) => join::run(&client, args).await,
+                ClusterVerb::JoinToken(args) => join_token::run(&client, args).await,
+                ClusterVerb::Leave(args) => leave::run(&client, args).await,
+                ClusterVerb::Unlock => unlock::run(&client).await,
+                ClusterVerb::UnlockKey(args) => unlock_key::run(&client, args).await,
+                ClusterVerb::Ca(args) => ca::run(&client, args).await,
+                ClusterVerb::Update(args) => update::run(&client, args).await,
+            },
             Verb::Backup(args) => backup::run(&client, args).await,
             Verb::Restore(args) => restore::run(&client, args).await,
             Verb::Info(args) => info::run(&client, &args).await,
@@ -353,6 +365,17 @@ mod tests {
     #[test]
     fn the_tree_of_verbs_is_well_formed() {
         Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn dockers_spellings_are_accepted() {
+        for line in ["swarm init --autolock", "swarm join-token -q worker", "service update -f web"]
+        {
+            assert!(
+                Cli::try_parse_from(["shoal"].into_iter().chain(line.split(' '))).is_ok(),
+                "{line}"
+            );
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::service::Later;
 pub const EXIT_CODE: u8 = 125;
 
 /// Docker's commands that have another name here, and what has their place.
-const DOCKERS: [(&str, &str); 22] = [
+const DOCKERS: [(&str, &str); 21] = [
     ("create", "`shoal service create`"),
     ("deploy", "`shoal stack deploy`"),
     ("exec", "`shoal task exec`"),
@@ -36,7 +36,6 @@ const DOCKERS: [(&str, &str); 22] = [
     ("start", "`shoal service scale`"),
     ("status", "`shoal doctor` or `shoal info`"),
     ("stop", "`shoal service scale NAME=0`"),
-    ("swarm", "the same commands at the top level, such as `shoal init` and `shoal join`"),
     ("system", "`shoal info` and `shoal image prune`"),
     ("version", "`shoal --version`, or `shoal info` for the daemon's"),
 ];
@@ -67,13 +66,12 @@ pub fn report(error: &Error, shoal: &Command) -> ExitCode {
 }
 
 /// What users of `docker run` or `kubectl` type, and the form that Shoal has.
-const OTHER_FORMS: [(&str, &str, &str); 10] = [
+const OTHER_FORMS: [(&str, &str, &str); 9] = [
     ("shoal service create", "-v", "--mount type=volume,src=NAME,dst=PATH"),
     ("shoal service create", "--volume", "--mount type=volume,src=NAME,dst=PATH"),
     ("shoal service create", "--memory", "--limit-memory"),
     ("shoal service create", "--cpus", "--limit-cpu"),
     ("shoal service update", "-e", "--env-add"),
-    ("shoal service update", "-f", "--force"),
     ("shoal service update", "-p", "--publish-add"),
     ("shoal node", "drain", "shoal node update --availability drain NODE"),
     ("shoal node", "cordon", "shoal node update --availability pause NODE"),
@@ -262,9 +260,7 @@ mod tests {
 
     #[test]
     fn dockers_commands_lead_to_those_that_have_their_place() {
-        let hint = "the same commands at the top level, such as `shoal init` and `shoal join`";
-        let expected = format!("shoal: 'swarm' is not a shoal command. Use {hint}.");
-        check(&["swarm", "init"], &expected);
+        check(&["create"], "shoal: 'create' is not a shoal command. Use `shoal service create`.");
         for (word, instead) in DOCKERS {
             // What is in quotes can be typed.
             for typed in instead.split('`').skip(1).step_by(2).filter(|it| it.starts_with("shoal "))

@@ -184,7 +184,7 @@ pub fn load(
         data_path_port: merged.data_path_port.unwrap_or(4789),
         data_path_allow: (!merged.data_path_allow.is_empty()).then_some(allowed),
         uplinks: merged.uplink,
-        name: merged.name,
+        name: merged.name.filter(|name| !name.trim().is_empty()),
         xdp: merged.xdp.unwrap_or_default(),
         flows_max: merged.flows_max.map(|flows| flows.0),
         replies: merged.replies.unwrap_or_default(),

@@ -238,3 +238,10 @@ fn what_a_host_offers_comes_from_one_source() {
     assert_eq!(offers.generic.len(), 2);
     assert_eq!(error("labels = ['=x']"), "labels: invalid label '=x': empty name");
 }
+
+#[test]
+fn an_empty_name_means_the_host_name() {
+    let (_dir, path) = with_file("name = ''");
+    let config = load(Flags::default(), None, Some(&path), &Environment(&nothing)).unwrap();
+    assert_eq!(config.name, None);
+}

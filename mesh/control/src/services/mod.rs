@@ -139,7 +139,7 @@ pub(crate) fn update(
     }
     let virtual_ips = networks::renew(draft, &spec, &service.virtual_ips)?;
     let ports = ports.take_over(draft, &service.id);
-    draft.put(Service {
+    draft.rewrite(Service {
         spec_version: if stands { service.spec_version } else { service.spec_version + 1 },
         update_status,
         job_status: job_status(draft, Some(&service), &spec, request.rollback),

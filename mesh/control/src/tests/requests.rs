@@ -332,3 +332,17 @@ fn services_without_a_name_get_one_each() {
     let names = bed.store.services().map(|service| service.name());
     assert_eq!(names.collect::<std::collections::BTreeSet<_>>().len(), 100);
 }
+
+#[test]
+fn an_update_that_changes_nothing_raises_the_version_and_replaces_no_task() {
+    let mut bed = Bed::new(1);
+    bed.create(spec("web", 1, &[])).unwrap();
+    bed.run_all("web");
+    let tasks = bed.all("web");
+    for _ in 0..3 {
+        let before = bed.service("web").version();
+        bed.update("web", |_| {}).unwrap();
+        assert!(bed.service("web").version() > before);
+    }
+    assert_eq!(bed.all("web"), tasks);
+}

@@ -283,7 +283,17 @@ fn entry(line: &str) -> anyhow::Result<Option<IpNetwork>> {
         return Ok(Some(range));
     }
     let is_network = |word: &&str| word.parse::<IpNetwork>().is_ok() && word.contains(['.', ':']);
-    ensure!(!rest.iter().any(is_network), "it has several addresses: use one network per line");
+    // A semicolon begins a comment, unless only addresses follow it.
+    let uncommented = line.split('#').next().unwrap_or_default();
+    let mut words = uncommented[data.len()..]
+        .split([' ', '\t', ',', ';'])
+        .filter(|it| !it.is_empty())
+        .peekable();
+    let is_list = words.peek().is_some() && words.all(|word| is_network(&word));
+    ensure!(
+        !is_list && !rest.iter().any(is_network),
+        "it has several addresses: use one network per line"
+    );
     Ok(Some(deny_list::network(first)?))
 }
 
@@ -307,6 +317,8 @@ mod tests {
             assert_eq!(lines(list.as_bytes()).unwrap(), ["192.0.2.0/24".parse().unwrap()]);
         }
         assert!(lines(b"192.0.2.1 - 192.0.2.9").is_err(), "half of a range would be lost");
+        assert!(lines(b"192.0.2.1;192.0.2.9").is_err(), "the second address would be lost");
+        assert_eq!(lines(b"192.0.2.1 ; attacked 192.0.2.9\n; 192.0.2.7").unwrap().len(), 1);
         let wrong = lines(b"192.0.2.1\n<html>\n").unwrap_err();
         assert!(format!("{wrong:#}").starts_with("line 2: invalid network \"<html>\""));
     }

@@ -44,7 +44,7 @@ struct Edit {
     args: Option<Words>,
     /// Replace all tasks even if nothing has changed, without waiting for unavailable members of a
     /// clustered service; run a scheduled job now.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+    #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     force: Option<bool>,
     #[command(flatten)]
