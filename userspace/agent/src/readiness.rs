@@ -165,6 +165,18 @@ pub fn listeners(pid: u32, protocol: Protocol) -> BTreeSet<(IpAddr, u32)> {
     found.filter(|(address, _)| *address != IpAddr::from(NAME_SERVER)).collect()
 }
 
+/// Whether the task has a server, but only on Unix sockets or on loopback. The images of PostgreSQL,
+/// MariaDB and MongoDB run such a server for their init scripts, and it passes their usual checks.
+pub(crate) fn listens_only_locally(pid: u32) -> bool {
+    // The fourth column has the flags, of which only a listener has `__SO_ACCEPTCON`.
+    let is_listener = |line: &str| line.split_whitespace().nth(3) == Some("00010000");
+    let is_reachable = |found: &BTreeSet<(IpAddr, u32)>| found.iter().any(|it| !it.0.is_loopback());
+    let tcp = listeners(pid, Protocol::Tcp);
+    !is_reachable(&tcp)
+        && (!tcp.is_empty() || read(pid, "unix").lines().any(is_listener))
+        && !is_reachable(&listeners(pid, Protocol::Udp))
+}
+
 fn read(pid: u32, table: &str) -> String {
     std::fs::read_to_string(format!("/proc/{pid}/net/{table}")).unwrap_or_default()
 }
@@ -287,5 +299,24 @@ mod tests {
             let begin = "nothing in the task listens on its published port 8080/tcp";
             assert_eq!(missing.to_string(), format!("{begin}{said}"));
         }
+    }
+
+    #[test]
+    fn a_server_on_a_unix_socket_or_on_loopback_is_only_local() {
+        shoal_tests::needs_root!();
+        let dir = tempfile::tempdir().unwrap();
+        let check = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+            let is_local = || listens_only_locally(nix::unistd::gettid().as_raw().cast_unsigned());
+            assert!(!is_local(), "a task without a server is not initialising");
+            let unix = std::os::unix::net::UnixListener::bind(dir.path().join("s")).unwrap();
+            assert!(is_local());
+            drop(unix);
+            let _loopback = server("127.0.0.1:0");
+            assert!(is_local());
+            let _public = server("0.0.0.0:0");
+            assert!(!is_local());
+        };
+        std::thread::scope(|scope| scope.spawn(check).join().unwrap());
     }
 }

@@ -11,7 +11,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use nix::sys::resource::{RLIM_INFINITY, Resource, setrlimit};
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
     ABI_VERSION, Config, DECAP_GSO, FLOWS_PER_SET, FORWARDER, RETURN_BY_XDP, maps, programs,
@@ -131,10 +130,6 @@ impl Dataplane {
     /// As for [`load`](Self::load).
     pub async fn load_with(options: Options, preload: Option<Preload>) -> Result<Self, LoadError> {
         check_privileges()?;
-        // Kernels before 5.11 count maps against this limit; later ones do not care.
-        if let Err(error) = setrlimit(Resource::RLIMIT_MEMLOCK, RLIM_INFINITY, RLIM_INFINITY) {
-            debug!(%error, "cannot raise RLIMIT_MEMLOCK");
-        }
         let net = Net::open().map_err(Error::io("open a netlink socket"))?;
         let seen = HostNetwork::read(&net, &options).await?;
         let data_path = choose(&options, &seen, &BTreeSet::new()).data_path?;

@@ -5,7 +5,8 @@
 //! container in Docker. What a check says is the task's: here is only when, and what follows.
 //!
 //! Docker asks for the first time when the interval is over. Until then this asks more often, and
-//! takes successes only: a task that is ready in a second serves in a second.
+//! takes successes only: a task that is ready in a second serves in a second. An early success does
+//! not count while the task is initialising, because Docker would not have seen it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -45,6 +46,8 @@ struct Schedule {
     /// Failures before it do not count.
     grace: Duration,
     start_interval: Duration,
+    /// When Docker would check for the first time.
+    dockers_first: Duration,
     /// Failures in a row that count.
     failures: u64,
     /// Delay before the next check while none succeeded; `None` from the first success on.
@@ -54,11 +57,13 @@ struct Schedule {
 impl Schedule {
     fn of(config: &HealthConfig) -> Self {
         let interval = or(config.interval_ns, INTERVAL);
+        let start_interval = or(config.start_interval_ns, START_INTERVAL).min(interval);
         Self {
             interval,
             retries: if config.retries == 0 { RETRIES } else { config.retries },
             grace: interval.max(Duration::from_nanos(config.start_period_ns)),
-            start_interval: or(config.start_interval_ns, START_INTERVAL).min(interval),
+            start_interval,
+            dockers_first: if config.start_period_ns == 0 { interval } else { start_interval },
             failures: 0,
             delay: Some(FIRST_CHECK_DELAY.min(interval)),
         }
@@ -143,7 +148,7 @@ impl Monitor {
         let command = command(config)?;
         let mut schedule = Schedule::of(config);
         if adopted {
-            schedule.delay = None;
+            (schedule.delay, schedule.dockers_first) = (None, Duration::ZERO);
         }
         Some(Self {
             command,
@@ -159,16 +164,31 @@ impl Monitor {
     /// Waits for the first check that succeeds.
     ///
     /// * `failing` - gets each failure that a slow start does not explain.
+    /// * `is_initialising` - is called after each success that comes earlier than in Docker.
     ///
     /// # Errors
     /// The check has failed more often than its retries allow.
-    pub async fn healthy(&mut self, failing: impl Fn(String)) -> Result<(), Unhealthy> {
-        while let Some((code, cause)) = self.ask().await? {
-            if self.schedule.failures > 0 || CANNOT_RUN.contains(&code) {
-                failing(cause);
+    pub async fn healthy(
+        &mut self,
+        failing: impl Fn(String),
+        is_initialising: impl Fn() -> bool,
+    ) -> Result<(), Unhealthy> {
+        loop {
+            let before = self.schedule.clone();
+            let failure = self.ask().await?;
+            let (now, until) = (self.started.elapsed(), before.dockers_first);
+            match failure {
+                Some((code, cause)) if self.schedule.failures > 0 || CANNOT_RUN.contains(&code) => {
+                    failing(cause);
+                }
+                Some(_) => {}
+                None if now < until && is_initialising() => {
+                    self.schedule = before;
+                    self.next = self.schedule.note(false, now).map_or(until, |it| it.min(until));
+                }
+                None => return Ok(()),
             }
         }
-        Ok(())
     }
 
     /// Waits until a task that was healthy is so no more.
@@ -297,7 +317,7 @@ mod tests {
             Monitor::of(&config, runner, observed.observer("t"), false).expect("there is a check")
         };
         let mut healthy = monitor(3);
-        healthy.healthy(drop).await.expect("its failures did not count yet");
+        healthy.healthy(drop, || false).await.expect("its failures did not count yet");
         let text = "unhealthy container: health check exceeded timeout (20ms)";
         assert_eq!(healthy.unhealthy().await.to_string(), text);
         let details = observed.get("t");
@@ -326,5 +346,31 @@ mod tests {
         let told = end_of(&format!("{}refused", "x".repeat(500)));
         assert!(told.starts_with("…x") && told.ends_with("refused"), "{told}");
         assert_eq!(told.chars().count(), OUTPUT_MAX + 1);
+    }
+
+    struct Passes;
+
+    #[async_trait]
+    impl Runner for Passes {
+        async fn writes_to(&self) -> Result<Vec<std::path::PathBuf>, ExecutorError> {
+            Ok(Vec::new())
+        }
+
+        async fn run(&self, _: &[String]) -> Result<Ran, ExecutorError> {
+            Ok(Ran { code: 0, output: String::new() })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_initialising_task_is_healthy_no_earlier_than_in_docker_and_no_later() {
+        let observed = Observations::default();
+        // The start period, the end of the initialisation, and when the task counts as healthy.
+        for (start_period, end, expected) in [(0, 0, 0), (0, 2, 3), (0, 99, 10), (60, 99, 5)] {
+            let (config, observer) = (config(start_period), observed.observer("t"));
+            let mut monitor = Monitor::of(&config, Box::new(Passes), observer, false).unwrap();
+            let began = Instant::now();
+            monitor.healthy(drop, || began.elapsed().as_secs() < end).await.unwrap();
+            assert_eq!(began.elapsed().as_secs(), expected, "{start_period} {end}");
+        }
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn run(args: impl Iterator<Item = OsString>) -> Result<i32, ShimError
     let cgroups = if verb.as_bytes().starts_with(b"write") { &config.cgroups[..] } else { &[] };
     exec::enter(&[("mnt", CloneFlags::CLONE_NEWNS)], cgroups)?;
     sys::close_inherited()
-        .and_then(|()| sys::keep_capabilities(CAPABILITIES))
+        .and_then(|()| sys::keep_capabilities(CAPABILITIES, CAPABILITIES))
         .map_err(|source| step("drop privileges", source))?;
     let Err(error) = copy(&config, &verb.to_string_lossy(), &path.to_string_lossy()) else {
         return Ok(0);

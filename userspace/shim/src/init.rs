@@ -19,7 +19,7 @@ use nix::pty::ptsname_r;
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
-use nix::sys::stat::Mode;
+use nix::sys::stat::{Mode, fchmod, fstat};
 use nix::unistd::{
     AccessFlags, Gid, Uid, access, dup2_stderr, dup2_stdin, dup2_stdout, execve, fchdir, fchown,
     getcwd, pipe, read, sethostname, setsid, write,
@@ -175,11 +175,17 @@ fn enter_directory(dir: &str) -> Result<(), String> {
     if path.is_absolute() { Ok(()) } else { Err(failed("it is outside of the task's root".into())) }
 }
 
-/// Lets the task's user open its own `/dev/stdout` and `/dev/stderr`.
+/// Lets the task open its own `/dev/stdout` and `/dev/stderr`, also after an entrypoint has changed
+/// to another user. Only a process that may trace the task can reach these pipes.
 fn own_streams(identity: &Identity) -> nix::Result<()> {
     let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
-    fchown(io::stdout().as_fd(), Some(uid), Some(gid))?;
-    fchown(io::stderr().as_fd(), Some(uid), Some(gid))
+    for stream in [io::stdout().as_fd(), io::stderr().as_fd()] {
+        fchown(stream, Some(uid), Some(gid))?;
+        if fstat(stream)?.st_mode & libc::S_IFMT == libc::S_IFIFO {
+            fchmod(stream, Mode::from_bits_truncate(0o666))?;
+        }
+    }
+    Ok(())
 }
 
 /// The command's file: as it is when it names a directory, else the first in `PATH` that can run.

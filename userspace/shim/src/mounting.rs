@@ -18,6 +18,12 @@ pub(super) enum MountError {
         /// What the kernel said.
         source: io::Error,
     },
+    /// The writable layer cannot be on the disk.
+    #[error(
+        "{0}: the state directory needs free space, and a file system that overlayfs can \
+         write to, such as ext4 or XFS"
+    )]
+    Layer(Box<Self>),
     /// A directory would cover a file, or a file a directory.
     #[error("cannot mount on {path}: one is a directory, the other is not")]
     Kind {

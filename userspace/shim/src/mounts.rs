@@ -97,11 +97,13 @@ pub(super) fn enter_root(config: &Config, data: OwnedFd) -> Result<OwnedFd, Moun
     let bind = MsFlags::MS_REC | MsFlags::MS_BIND;
     let carried = if config.layers.is_empty() {
         let carried = bind_image(&config.root)?;
-        lay(IMAGE, config.layer_on_disk)?;
+        mount_root_overlay(IMAGE, config.layer_on_disk)?;
         carried
     } else {
         let layers = open_layers(&config.layers)?;
-        lay(&by_descriptor(&layers), config.layer_on_disk)?;
+        directory(ROOT)?;
+        // Never in memory, where the files that the task writes could exhaust the host.
+        overlay(&by_descriptor(&layers), LAYER).map_err(|it| MountError::Layer(it.into()))?;
         Vec::new()
     };
     for inside in carried {
@@ -175,10 +177,9 @@ fn by_descriptor(directories: &[OwnedFd]) -> String {
     directories.iter().map(path).collect::<Vec<_>>().join(":")
 }
 
-/// Puts an overlay over the image: on disk if that is wanted and can be, else in memory.
-///
-/// * `image` - its directories as the overlay's option has them, the uppermost first.
-fn lay(image: &str, on_disk: bool) -> Result<(), MountError> {
+/// Puts an overlay over a directory of the host: on disk if that is wanted and possible, and
+/// otherwise in memory.
+fn mount_root_overlay(image: &str, on_disk: bool) -> Result<(), MountError> {
     directory(ROOT)?;
     if on_disk && overlay(image, LAYER).is_ok() {
         return Ok(());
@@ -188,6 +189,7 @@ fn lay(image: &str, on_disk: bool) -> Result<(), MountError> {
     overlay(image, MEMORY)
 }
 
+/// * `image` - its directories as the overlay's option has them, the uppermost first.
 fn overlay(image: &str, layer: &str) -> Result<(), MountError> {
     let (upper, work) = (format!("{layer}/upper"), format!("{layer}/work"));
     for path in [&upper, &work] {

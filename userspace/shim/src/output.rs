@@ -23,6 +23,12 @@ use crate::logs::{Config, Entry, Format, json};
 /// Where Docker describes a container.
 const DESCRIPTION: &str = "config.v2.json";
 
+/// Returns where the first piece of a long line ends: not inside a UTF-8 character, which has up to
+/// three continuation bytes. JSON and syslog could carry neither half.
+fn piece_end(line: &[u8]) -> usize {
+    (PIECE - 3..=PIECE).rev().find(|at| line[*at] & 0xc0 != 0x80).unwrap_or(PIECE)
+}
+
 /// Both streams of a task, and the file that they go to.
 #[derive(Debug)]
 pub(super) struct Output {
@@ -88,13 +94,10 @@ impl Output {
                 _ => (part, false),
             };
             for piece in part.chunks(PIECE) {
-                if line.len() + piece.len() > PIECE {
-                    let fits = PIECE - line.len();
-                    line.extend_from_slice(&piece[..fits]);
-                    self.write(stream, true, std::mem::take(&mut line), now_ns);
-                    line.extend_from_slice(&piece[fits..]);
-                } else {
-                    line.extend_from_slice(piece);
+                line.extend_from_slice(piece);
+                while line.len() > PIECE {
+                    let rest = line.split_off(piece_end(&line));
+                    self.write(stream, true, std::mem::replace(&mut line, rest), now_ns);
                 }
             }
             if whole {
@@ -360,5 +363,19 @@ mod tests {
         output.append(OUT, b"fourth\n", 3);
         let expected = "5 e F shoal: 2 lines of output were lost here\n6 o F fourth\n";
         assert!(text(dir.path(), 0).ends_with(expected), "{}", text(dir.path(), 0));
+    }
+
+    #[test]
+    fn a_long_line_is_cut_between_characters() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut output = open(dir.path(), 1 << 20, 1);
+        let line = "€😀".repeat(10_000);
+        for bytes in format!("{line}\n").as_bytes().chunks(5_000) {
+            output.append(OUT, bytes, 1);
+        }
+        let written = text(dir.path(), 0);
+        let pieces = Vec::from_iter(written.lines().filter_map(|it| it.splitn(4, ' ').last()));
+        assert!(pieces.len() == 5 && pieces.iter().all(|piece| piece.len() <= PIECE));
+        assert_eq!(pieces.concat(), line);
     }
 }

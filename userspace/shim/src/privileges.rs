@@ -34,8 +34,9 @@ pub(super) fn drop_privileges(config: &Config, identity: &Identity) -> io::Resul
     let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
     setgroups(&groups)?;
     setresgid(gid, gid, gid)?;
-    // With a capability kept over this call the identity could be taken back.
-    prctl::set_keepcaps(false)?;
+    // With `no_new_privs`, file capabilities grant only what was permitted before the exec. The exec
+    // itself drops all others from a user other than root.
+    prctl::set_keepcaps(true)?;
     setresuid(uid, uid, uid)?;
-    sys::keep_capabilities(if uid.is_root() { wanted } else { 0 })
+    sys::keep_capabilities(wanted, if uid.is_root() { wanted } else { 0 })
 }

@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::{SigSet, Signal, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use nix::sys::stat::Mode;
@@ -26,7 +26,8 @@ use super::{sys, terminal};
 #[serde(rename_all = "snake_case")]
 pub enum Streams {
     /// The caller's own, which must not be a terminal: the command could type into it, as the
-    /// kernel allowed before Linux 6.2.
+    /// kernel allowed before Linux 6.2. Health checks use these, so a signal to the caller kills
+    /// the command's whole process group.
     #[default]
     Own,
     /// Pipes, from and to the caller's.
@@ -80,6 +81,8 @@ impl Relay {
 
     /// Makes the command's ends the streams of this process, which is the command's.
     pub(super) fn take(self) -> nix::Result<()> {
+        // In its caller's process group, `kill 0` in the task would signal the daemon.
+        setsid()?;
         match self {
             Self::Own => Ok(()),
             Self::Pipes { stdin, stdout, stderr } => {
@@ -91,7 +94,6 @@ impl Relay {
                 dup2_stderr(stderr.1)
             }
             Self::Terminal { there, .. } => {
-                setsid()?;
                 let callers = io::stdout().as_fd().try_clone_to_owned();
                 let terminal = terminal::take()?;
                 // The command may ask for the size before the other process has the terminal.
@@ -122,6 +124,7 @@ pub(super) fn serve(relay: Relay, command: Pid) -> io::Result<i32> {
     wanted.thread_block()?;
     let flags = SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK;
     let signals = SignalFd::with_flags(&wanted, flags)?;
+    let is_check = matches!(relay, Relay::Own);
     let mut ends = Ends::of(relay)?;
     let is_typed_into = ends.terminal.is_some() && ends.stdin.is_some();
     let _raw = is_typed_into.then(Raw::new);
@@ -138,8 +141,12 @@ pub(super) fn serve(relay: Relay, command: Pid) -> io::Result<i32> {
             match Signal::try_from(signal) {
                 Ok(Signal::SIGWINCH) => ends.fit_window(),
                 Ok(Signal::SIGCHLD) | Err(_) => {}
-                // The command goes with this process.
-                Ok(_) => return Ok(128 + signal),
+                Ok(received) => {
+                    // The command dies with this process, but its children would not. The group
+                    // does not exist before the command has started.
+                    let _ = killpg(command, if is_check { Signal::SIGKILL } else { received });
+                    return Ok(128 + signal);
+                }
             }
         }
         ends.pass_output()?;

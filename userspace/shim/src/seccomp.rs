@@ -3,25 +3,23 @@
 //! They are those that Docker's default profile leaves out: ways to the kernel that reach beyond a
 //! task's namespaces, or that most attacks on it began with. Who has the capability that a call is
 //! for may make it. What Linux got after [`LAST`] is not there for a task, so that its libraries do
-//! without. Programs for other CPUs, 32-bit ones too, have other numbers and can make no call
-//! at all.
+//! without. A CPU's 32-bit programs have other numbers for the same calls, so each ABI has its own
+//! part of the filter.
 
 use std::io;
+use std::ops::RangeInclusive;
 
-use libc::{c_long, sock_filter};
+use libc::sock_filter;
+use syscalls::{aarch64, arm, x86, x86_64};
 
 use super::sys;
 
 /// The last call that was looked at: `removexattrat` of Linux 6.13.
 const LAST: u32 = 466;
 
-/// Of Linux 6.8, with the same number on all CPUs; libc has no name for it yet.
-const LSM_GET_SELF_ATTR: c_long = 459;
-
 // Bits of `include/uapi/linux/capability.h`.
 const DAC_READ_SEARCH: u64 = 1 << 2;
 const SYS_MODULE: u64 = 1 << 16;
-#[cfg(target_arch = "x86_64")]
 const SYS_RAWIO: u64 = 1 << 17;
 const SYS_PTRACE: u64 = 1 << 19;
 const SYS_PACCT: u64 = 1 << 20;
@@ -35,76 +33,77 @@ const PERFMON: u64 = 1 << 38;
 const BPF: u64 = 1 << 39;
 const NOBODY: u64 = 0;
 
-/// Calls that are refused to whoever has none of these capabilities.
-const REFUSED: [(c_long, u64); 54] = [
-    (libc::SYS_acct, SYS_PACCT),
-    (libc::SYS_add_key, NOBODY),
-    (libc::SYS_bpf, SYS_ADMIN | BPF),
-    (libc::SYS_clock_settime, SYS_TIME),
-    (libc::SYS_delete_module, SYS_MODULE),
-    (libc::SYS_fanotify_init, SYS_ADMIN),
-    (libc::SYS_finit_module, SYS_MODULE),
-    (libc::SYS_fsconfig, SYS_ADMIN),
-    (libc::SYS_fsmount, SYS_ADMIN),
-    (libc::SYS_fsopen, SYS_ADMIN),
-    (libc::SYS_fspick, SYS_ADMIN),
-    (libc::SYS_get_mempolicy, SYS_NICE),
-    (libc::SYS_init_module, SYS_MODULE),
-    (libc::SYS_io_uring_enter, NOBODY),
-    (libc::SYS_io_uring_register, NOBODY),
-    (libc::SYS_io_uring_setup, NOBODY),
-    (libc::SYS_kcmp, SYS_PTRACE),
-    (libc::SYS_kexec_file_load, NOBODY),
-    (libc::SYS_kexec_load, NOBODY),
-    (libc::SYS_keyctl, NOBODY),
-    (libc::SYS_lookup_dcookie, SYS_ADMIN),
-    (LSM_GET_SELF_ATTR, SYS_ADMIN),
-    (LSM_GET_SELF_ATTR + 1, SYS_ADMIN), // lsm_set_self_attr
-    (LSM_GET_SELF_ATTR + 2, SYS_ADMIN), // lsm_list_modules
-    (libc::SYS_mbind, SYS_NICE),
-    (libc::SYS_migrate_pages, NOBODY),
-    (libc::SYS_mount, SYS_ADMIN),
-    (libc::SYS_mount_setattr, SYS_ADMIN),
-    (libc::SYS_move_mount, SYS_ADMIN),
-    (libc::SYS_move_pages, NOBODY),
-    (libc::SYS_nfsservctl, NOBODY),
-    (libc::SYS_open_by_handle_at, DAC_READ_SEARCH),
-    (libc::SYS_open_tree, SYS_ADMIN),
-    (libc::SYS_perf_event_open, SYS_ADMIN | PERFMON),
-    (libc::SYS_pidfd_getfd, SYS_PTRACE),
-    (libc::SYS_pivot_root, NOBODY),
-    (libc::SYS_process_madvise, SYS_PTRACE),
-    (libc::SYS_quotactl, SYS_ADMIN),
-    (libc::SYS_quotactl_fd, SYS_ADMIN),
-    (libc::SYS_reboot, SYS_BOOT),
-    (libc::SYS_request_key, NOBODY),
-    (libc::SYS_set_mempolicy, SYS_NICE),
-    (libc::SYS_set_mempolicy_home_node, SYS_NICE),
-    (libc::SYS_setdomainname, SYS_ADMIN),
-    (libc::SYS_sethostname, SYS_ADMIN),
-    (libc::SYS_setns, SYS_ADMIN),
-    (libc::SYS_settimeofday, SYS_TIME),
-    (libc::SYS_swapoff, NOBODY),
-    (libc::SYS_swapon, NOBODY),
-    (libc::SYS_syslog, SYS_ADMIN | SYSLOG),
-    (libc::SYS_umount2, SYS_ADMIN),
-    (libc::SYS_unshare, SYS_ADMIN),
-    (libc::SYS_userfaultfd, NOBODY),
-    (libc::SYS_vhangup, SYS_TTY_CONFIG),
+/// Calls that are refused to whoever has none of these capabilities. Not every ABI has them all.
+const REFUSED: &[(&str, u64)] = &[
+    ("_sysctl", NOBODY),
+    ("acct", SYS_PACCT),
+    ("add_key", NOBODY),
+    ("bpf", SYS_ADMIN | BPF),
+    ("clock_settime", SYS_TIME),
+    ("clock_settime64", SYS_TIME),
+    ("delete_module", SYS_MODULE),
+    ("fanotify_init", SYS_ADMIN),
+    ("finit_module", SYS_MODULE),
+    ("fsconfig", SYS_ADMIN),
+    ("fsmount", SYS_ADMIN),
+    ("fsopen", SYS_ADMIN),
+    ("fspick", SYS_ADMIN),
+    ("get_mempolicy", SYS_NICE),
+    ("init_module", SYS_MODULE),
+    ("io_uring_enter", NOBODY),
+    ("io_uring_register", NOBODY),
+    ("io_uring_setup", NOBODY),
+    ("ioperm", SYS_RAWIO),
+    ("iopl", SYS_RAWIO),
+    ("kcmp", SYS_PTRACE),
+    ("kexec_file_load", NOBODY),
+    ("kexec_load", NOBODY),
+    ("keyctl", NOBODY),
+    ("lookup_dcookie", SYS_ADMIN),
+    ("lsm_get_self_attr", SYS_ADMIN),
+    ("lsm_list_modules", SYS_ADMIN),
+    ("lsm_set_self_attr", SYS_ADMIN),
+    ("mbind", SYS_NICE),
+    ("migrate_pages", NOBODY),
+    ("mount", SYS_ADMIN),
+    ("mount_setattr", SYS_ADMIN),
+    ("move_mount", SYS_ADMIN),
+    ("move_pages", NOBODY),
+    ("nfsservctl", NOBODY),
+    ("open_by_handle_at", DAC_READ_SEARCH),
+    ("open_tree", SYS_ADMIN),
+    ("pciconfig_iobase", NOBODY),
+    ("pciconfig_read", NOBODY),
+    ("pciconfig_write", NOBODY),
+    ("perf_event_open", SYS_ADMIN | PERFMON),
+    ("pidfd_getfd", SYS_PTRACE),
+    ("pivot_root", NOBODY),
+    ("process_madvise", SYS_PTRACE),
+    ("quotactl", SYS_ADMIN),
+    ("quotactl_fd", SYS_ADMIN),
+    ("reboot", SYS_BOOT),
+    ("request_key", NOBODY),
+    ("set_mempolicy", SYS_NICE),
+    ("set_mempolicy_home_node", SYS_NICE),
+    ("setdomainname", SYS_ADMIN),
+    ("sethostname", SYS_ADMIN),
+    ("setns", SYS_ADMIN),
+    ("settimeofday", SYS_TIME),
+    ("stime", SYS_TIME),
+    ("swapoff", NOBODY),
+    ("swapon", NOBODY),
+    ("sysfs", NOBODY),
+    ("syslog", SYS_ADMIN | SYSLOG),
+    ("umount", SYS_ADMIN),
+    ("umount2", SYS_ADMIN),
+    ("unshare", SYS_ADMIN),
+    ("uselib", NOBODY),
+    ("userfaultfd", NOBODY),
+    ("ustat", NOBODY),
+    ("vhangup", SYS_TTY_CONFIG),
+    ("vm86", NOBODY),
+    ("vm86old", NOBODY),
 ];
-
-/// Calls that only this CPU's oldest programs know.
-#[cfg(target_arch = "x86_64")]
-const OLD: [(c_long, u64); 6] = [
-    (libc::SYS__sysctl, NOBODY),
-    (libc::SYS_ioperm, SYS_RAWIO),
-    (libc::SYS_iopl, SYS_RAWIO),
-    (libc::SYS_sysfs, NOBODY),
-    (libc::SYS_uselib, NOBODY),
-    (libc::SYS_ustat, NOBODY),
-];
-#[cfg(not(target_arch = "x86_64"))]
-const OLD: [(c_long, u64); 0] = [];
 
 /// `struct seccomp_data`: where the call's number, the CPU and the first argument's lower
 /// half are.
@@ -112,15 +111,43 @@ const NUMBER: u32 = 0;
 const PROCESSOR: u32 = 4;
 const ARGUMENT: u32 = if cfg!(target_endian = "little") { 16 } else { 20 };
 
-/// `AUDIT_ARCH_*` of `include/uapi/linux/audit.h`; elsewhere there is no profile.
-const OWN: Option<u32> = if cfg!(target_arch = "x86_64") {
-    Some(0xc000_003e)
-} else if cfg!(target_arch = "aarch64") {
-    Some(0xc000_00b7)
-} else {
-    None
-};
+/// One numbering of the system calls.
+struct Abi {
+    /// Its `AUDIT_ARCH_*` of `include/uapi/linux/audit.h`.
+    arch: u32,
+    number: fn(&str) -> Option<i32>,
+    /// Calls above [`LAST`] that its programs need.
+    private: Option<RangeInclusive<u32>>,
+}
 
+const X86: [Abi; 2] = [
+    Abi {
+        arch: 0xc000_003e,
+        number: |it| Some(it.parse::<x86_64::Sysno>().ok()?.id()),
+        private: None,
+    },
+    Abi {
+        arch: 0x4000_0003,
+        number: |it| Some(it.parse::<x86::Sysno>().ok()?.id()),
+        private: None,
+    },
+];
+const ARM: [Abi; 2] = [
+    Abi {
+        arch: 0xc000_00b7,
+        number: |it| Some(it.parse::<aarch64::Sysno>().ok()?.id()),
+        private: None,
+    },
+    // The private calls flush caches and set the thread pointer.
+    Abi {
+        arch: 0x4000_0028,
+        number: |it| Some(it.parse::<arm::Sysno>().ok()?.id()),
+        private: Some(0xf_0001..=0xf_0006),
+    },
+];
+
+/// The operation of `socketcall` that creates a socket (`include/uapi/linux/net.h`).
+const SOCKETCALL_SOCKET: u32 = 1;
 /// The flags of `clone` that make namespaces.
 const NAMESPACES: u32 = 0x7e02_0000;
 /// Personalities that change nothing but what a program is told of its system, and the question for
@@ -142,55 +169,67 @@ const fn refusal(errno: i32) -> u32 {
 /// # Errors
 /// The kernel refuses the filter. One that knows none runs the task without, as Docker does.
 pub(super) fn refuse_calls(capabilities: u64) -> io::Result<()> {
-    let Some(own) = OWN else { return Ok(()) };
-    match sys::filter_calls(&filter(own, capabilities)) {
+    let abis = match std::env::consts::ARCH {
+        "x86_64" => X86,
+        "aarch64" => ARM,
+        _ => return Ok(()),
+    };
+    match sys::filter_calls(&filter(&abis, capabilities)) {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => Ok(()),
         result => result,
     }
 }
 
 /// The filter as the kernel runs it at each call, from the first instruction on.
-fn filter(own: u32, capabilities: u64) -> Vec<sock_filter> {
-    let mut program =
-        vec![load(PROCESSOR), skip_if(libc::BPF_JEQ, own, 1), end(ABSENT), load(NUMBER)];
+fn filter(abis: &[Abi], capabilities: u64) -> Vec<sock_filter> {
+    let mut program = vec![load(PROCESSOR)];
+    for abi in abis {
+        let part = filter_of(abi, capabilities);
+        let length = u32::try_from(part.len()).expect("a filter is short");
+        // Only this jump can skip more than 255 instructions.
+        let skip_part = instruction(libc::BPF_JMP | libc::BPF_JA, length, [0, 0]);
+        program.extend([skip_if(libc::BPF_JEQ, abi.arch, 1), skip_part]);
+        program.extend(part);
+    }
+    program.push(end(ABSENT));
+    program
+}
+
+fn filter_of(abi: &Abi, capabilities: u64) -> Vec<sock_filter> {
+    let on = |call, verdict: &[sock_filter]| {
+        let Some(number) = (abi.number)(call) else { return Vec::new() };
+        let length = u8::try_from(verdict.len()).expect("a verdict is short");
+        [&[skip_unless(libc::BPF_JEQ, number.cast_unsigned(), length)], verdict].concat()
+    };
+    let mut program = vec![load(NUMBER)];
+    for call in abi.private.clone().into_iter().flatten() {
+        program.extend([skip_unless(libc::BPF_JEQ, call, 1), end(ALLOW)]);
+    }
     program.extend([skip_unless(libc::BPF_JGT, LAST, 1), end(ABSENT)]);
-    for (call, holders) in REFUSED.iter().chain(&OLD) {
-        if capabilities & holders == 0 {
-            program.extend([skip_unless(libc::BPF_JEQ, number(*call), 1), end(DENY)]);
-        }
+    for (call, _) in REFUSED.iter().filter(|(_, holders)| capabilities & holders == 0) {
+        program.extend(on(call, &[end(DENY)]));
     }
     if capabilities & SYS_ADMIN == 0 {
         // Its flags are in memory, where no filter looks. Libraries take `clone` instead.
-        program.extend([skip_unless(libc::BPF_JEQ, number(libc::SYS_clone3), 1), end(ABSENT)]);
-        program.extend(when(
-            libc::SYS_clone,
-            &[skip_unless(libc::BPF_JSET, NAMESPACES, 1), end(DENY)],
-        ));
+        program.extend(on("clone3", &[end(ABSENT)]));
+        program.extend(on("clone", &by_argument(libc::BPF_JSET, &[NAMESPACES], [DENY, ALLOW])));
     }
     // The host, as a virtual machine's neighbour, knows no namespaces; and the kernel's own ciphers
     // have had too many holes.
-    let families = [libc::AF_VSOCK, libc::AF_ALG]
-        .map(|family| [skip_unless(libc::BPF_JEQ, family.unsigned_abs(), 1), end(DENY)]);
-    program.extend(when(libc::SYS_socket, &families.concat()));
-    let harmless = PERSONALITIES.map(|it| [skip_unless(libc::BPF_JEQ, it, 1), end(ALLOW)]);
-    let mut personality = harmless.concat();
-    personality.push(end(DENY));
-    program.extend(when(libc::SYS_personality, &personality));
+    let families = [libc::AF_VSOCK, libc::AF_ALG].map(i32::unsigned_abs);
+    program.extend(on("socket", &by_argument(libc::BPF_JEQ, &families, [DENY, ALLOW])));
+    // Its address family is in memory, and 64-bit programs can make this call too.
+    let creation = by_argument(libc::BPF_JEQ, &[SOCKETCALL_SOCKET], [ABSENT, ALLOW]);
+    program.extend(on("socketcall", &creation));
+    program.extend(on("personality", &by_argument(libc::BPF_JEQ, &PERSONALITIES, [ALLOW, DENY])));
     program.push(end(ALLOW));
     program
 }
 
-/// Looks at the first argument of one call, and allows it where `look` comes to its end.
-fn when(call: c_long, look: &[sock_filter]) -> Vec<sock_filter> {
-    let length = u8::try_from(look.len() + 2).expect("a look at an argument is short");
-    let mut program = vec![skip_unless(libc::BPF_JEQ, number(call), length), load(ARGUMENT)];
-    program.extend_from_slice(look);
-    program.push(end(ALLOW));
-    program
-}
-
-fn number(call: c_long) -> u32 {
-    u32::try_from(call).expect("calls have small numbers")
+/// Gives the first verdict if the first argument matches one of the values, and otherwise the second.
+fn by_argument(comparison: u32, values: &[u32], [matched, other]: [u32; 2]) -> Vec<sock_filter> {
+    let tests = values.iter().flat_map(|it| [skip_unless(comparison, *it, 1), end(matched)]);
+    [load(ARGUMENT)].into_iter().chain(tests).chain([end(other)]).collect()
 }
 
 fn load(offset: u32) -> sock_filter {
@@ -237,6 +276,10 @@ mod tests {
             if code & 7 == libc::BPF_RET {
                 return it.k;
             }
+            if code & 0xf0 == libc::BPF_JA {
+                at += it.k as usize;
+                continue;
+            }
             let holds = match code & 0xf0 {
                 libc::BPF_JEQ => loaded == it.k,
                 libc::BPF_JGT => loaded > it.k,
@@ -248,30 +291,60 @@ mod tests {
 
     #[test]
     fn who_may_do_a_thing_may_make_its_calls() {
-        let own = 0xc000_003e;
-        let check = |capabilities: u64, call: c_long, argument: u32, expected: u32| {
-            let got = verdict(&filter(own, capabilities), [own, number(call), argument]);
-            assert_eq!(got, expected, "{capabilities:x} {call} {argument:x}");
+        let check = |capabilities: u64, call: &str, argument: u32, expected: u32| {
+            for abis in [X86, ARM] {
+                for abi in &abis {
+                    let call = [abi.arch, (abi.number)(call).unwrap().cast_unsigned(), argument];
+                    let got = verdict(&filter(&abis, capabilities), call);
+                    assert_eq!(got, expected, "{capabilities:x} {call:x?}");
+                }
+            }
         };
-        check(0, libc::SYS_read, 0, ALLOW);
-        check(0, libc::SYS_mount, 0, DENY);
-        check(SYS_ADMIN, libc::SYS_mount, 0, ALLOW);
-        check(0, LSM_GET_SELF_ATTR, 0, DENY);
-        check(SYS_ADMIN, libc::SYS_keyctl, 0, DENY);
-        check(BPF, libc::SYS_bpf, 0, ALLOW);
-        check(0, libc::SYS_clone3, 0, ABSENT);
-        check(SYS_ADMIN, libc::SYS_clone3, 0, ALLOW);
-        check(0, libc::SYS_clone, libc::CLONE_VM.unsigned_abs(), ALLOW);
-        check(0, libc::SYS_clone, libc::CLONE_NEWUSER.unsigned_abs(), DENY);
-        check(SYS_ADMIN, libc::SYS_clone, libc::CLONE_NEWUSER.unsigned_abs(), ALLOW);
-        check(0, libc::SYS_socket, libc::AF_INET.unsigned_abs(), ALLOW);
-        check(0, libc::SYS_socket, libc::AF_VSOCK.unsigned_abs(), DENY);
-        check(0, libc::SYS_socket, libc::AF_ALG.unsigned_abs(), DENY);
-        check(0, libc::SYS_personality, 0x2_0008, ALLOW);
-        check(0, libc::SYS_personality, 0x4_0000, DENY);
-        check(u64::MAX, LAST.into(), 0, ALLOW);
-        check(u64::MAX, c_long::from(LAST) + 1, 0, ABSENT);
-        // A 32-bit program's.
-        assert_eq!(verdict(&filter(own, u64::MAX), [0x4000_0003, 3, 0]), ABSENT);
+        check(0, "read", 0, ALLOW);
+        check(0, "mount", 0, DENY);
+        check(SYS_ADMIN, "mount", 0, ALLOW);
+        check(0, "lsm_get_self_attr", 0, DENY);
+        check(SYS_ADMIN, "keyctl", 0, DENY);
+        check(BPF, "bpf", 0, ALLOW);
+        check(0, "clone3", 0, ABSENT);
+        check(SYS_ADMIN, "clone3", 0, ALLOW);
+        check(0, "clone", libc::CLONE_VM.unsigned_abs(), ALLOW);
+        check(0, "clone", libc::CLONE_NEWUSER.unsigned_abs(), DENY);
+        check(SYS_ADMIN, "clone", libc::CLONE_NEWUSER.unsigned_abs(), ALLOW);
+        check(0, "socket", libc::AF_INET.unsigned_abs(), ALLOW);
+        check(0, "socket", libc::AF_VSOCK.unsigned_abs(), DENY);
+        check(0, "socket", libc::AF_ALG.unsigned_abs(), DENY);
+        check(0, "personality", 0x2_0008, ALLOW);
+        check(0, "personality", 0x4_0000, DENY);
+    }
+
+    #[test]
+    fn each_abi_has_its_own_numbers_and_unknown_ones_have_no_calls() {
+        let (x86, arm) = (filter(&X86, 0), filter(&ARM, 0));
+        for (program, call, expected) in [
+            (&x86, [X86[0].arch, LAST, 0], ALLOW),
+            (&x86, [X86[0].arch, LAST + 1, 0], ABSENT),
+            (&filter(&X86, u64::MAX), [X86[0].arch, LAST + 1, 0], ABSENT),
+            // This is `read` of the x32 ABI.
+            (&x86, [X86[0].arch, 0x4000_0000, 0], ABSENT),
+            // The same number is `access` for 64-bit programs, and `mount` for 32-bit ones.
+            (&x86, [X86[0].arch, 21, 0], ALLOW),
+            (&x86, [X86[1].arch, 21, 0], DENY),
+            // This is `socketcall`, for `socket` and for `connect`.
+            (&x86, [X86[1].arch, 102, 1], ABSENT),
+            (&x86, [X86[1].arch, 102, 3], ALLOW),
+            (&x86, [ARM[1].arch, 3, 0], ABSENT),
+            (&arm, [ARM[1].arch, 0xf_0005, 0], ALLOW),
+            (&arm, [ARM[0].arch, 0xf_0005, 0], ABSENT),
+        ] {
+            assert_eq!(verdict(program, call), expected, "{call:x?}");
+        }
+    }
+
+    #[test]
+    fn every_refused_call_exists() {
+        for (call, _) in REFUSED {
+            assert!(X86.iter().chain(&ARM).any(|abi| (abi.number)(call).is_some()), "{call}");
+        }
     }
 }

@@ -226,7 +226,7 @@ pub fn read_with_descriptors(
     socket: BorrowedFd<'_>,
     buffer: &mut [u8],
 ) -> nix::Result<(usize, Vec<OwnedFd>)> {
-    let mut space = nix::cmsg_space!([RawFd; 8]);
+    let mut space = nix::cmsg_space!([RawFd; 16]);
     let mut words = [IoSliceMut::new(buffer)];
     let flags = MsgFlags::MSG_CMSG_CLOEXEC;
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut words, Some(&mut space), flags)?;
@@ -304,11 +304,12 @@ pub(super) fn bound_capabilities(mask: u64) -> io::Result<()> {
     result(rc.into())
 }
 
-/// Gives up every capability outside of `mask`, and all that could be inherited.
-pub(super) fn keep_capabilities(mask: u64) -> io::Result<()> {
+/// Gives up every capability outside of these sets, and all that could be inherited.
+pub(super) fn keep_capabilities(permitted: u64, effective: u64) -> io::Result<()> {
     let half = |shift: u32| {
-        let bits = u32::try_from(mask >> shift & u64::from(u32::MAX)).expect("32 bits are left");
-        CapData { effective: bits, permitted: bits, inheritable: 0 }
+        let bits =
+            |set: u64| u32::try_from(set >> shift & u64::from(u32::MAX)).expect("32 bits are left");
+        CapData { effective: bits(effective), permitted: bits(permitted), inheritable: 0 }
     };
     let header = CapHeader { version: CAP_VERSION, pid: 0 };
     let data = [half(0), half(32)];

@@ -92,3 +92,15 @@ fn a_drained_task_keeps_its_connections_and_gets_no_new_ones() {
     await_served_by(&cluster, "n2", &ALL[..2]);
     all_are_answered();
 }
+
+#[test]
+fn a_server_that_listens_only_on_ipv6_becomes_ready() {
+    needs_root!();
+    let cluster = Cluster::up_with("y6", 1, 1);
+    for (name, port, check) in [("syn", "8080:80", "tcp"), ("get", "8081:80", "http:80/")] {
+        let ipv6_only = "net.ipv6.bindv6only=1";
+        cluster.responders(name, &["-p", port, "--ready", check, "--sysctl", ipv6_only]);
+    }
+    let listed = cluster.must(shoal(&cluster, "service ls"));
+    assert_eq!(listed.matches(" 1/1 ").count(), 2, "{listed}");
+}

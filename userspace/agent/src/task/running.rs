@@ -50,7 +50,10 @@ impl TaskLoop {
             }
             let missing = readiness::wait(pid, &self.task.ports).await;
             match &mut health {
-                Some(health) => health.healthy(failing).await.map(|()| missing),
+                Some(health) => {
+                    let is_initialising = || readiness::listens_only_locally(pid);
+                    health.healthy(failing, is_initialising).await.map(|()| missing)
+                }
                 None => Ok(missing),
             }
         };

@@ -7,7 +7,7 @@ mod ports;
 mod ready_check;
 mod syn_probe;
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -93,7 +93,8 @@ impl Monitors {
             }
         }
         let address = address(task).unwrap_or(Ipv4Addr::LOCALHOST);
-        match ReadyCheck::of(task, address.into(), Some(netns)) {
+        let check = ReadyCheck::of(task, address.into(), Some(netns));
+        match check.map(|check| check.with_fallback(address6(task))) {
             Some(check) => self.running.push(Box::pin(check.run(self.findings.clone()))),
             None => self.findings.send_modify(|it| it.is_unchecked = false),
         }
@@ -151,4 +152,10 @@ fn address(task: &Task) -> Option<Ipv4Addr> {
     let attachment = task.attachments.iter().min_by_key(|it| it.vni != 0)?;
     let network = attachment.address.parse::<Ipv4Network>().ok();
     network.filter(|_| task.attached_container().is_none()).map(Ipv4Network::ip)
+}
+
+/// Returns the task's IPv6 address on the same network as [`address`].
+fn address6(task: &Task) -> Option<IpAddr> {
+    let attachment = task.attachments.iter().min_by_key(|it| it.vni != 0)?;
+    attachment.address6.split('/').next()?.parse().ok()
 }

@@ -37,8 +37,16 @@ pub(super) struct ReadyCheck {
     options: ReadinessCheck,
     probe: Probe,
     target: SocketAddr,
+    /// The task's address of the other IP family, for a server that listens on only one.
+    fallback: Option<SocketAddr>,
     /// `None` for the host's.
     netns: Option<OwnedFd>,
+}
+
+struct Failure {
+    text: String,
+    /// Nothing listens on the address.
+    is_refused: bool,
 }
 
 /// What one attempt needs.
@@ -52,12 +60,16 @@ impl ReadyCheck {
     pub(super) fn of(task: &Task, address: IpAddr, netns: Option<OwnedFd>) -> Option<Self> {
         let options = task.readiness()?.clone();
         let probe: Probe = options.probe.parse().ok()?;
-        let target = (address, probe.port(&task.ports)?).into();
-        Some(Self { options, probe, target, netns })
+        let target: SocketAddr = (address, probe.port(&task.ports)?).into();
+        Some(Self { options, probe, target, fallback: None, netns })
+    }
+
+    pub(super) fn with_fallback(self, address: Option<IpAddr>) -> Self {
+        Self { fallback: address.map(|it| (it, self.target.port()).into()), ..self }
     }
 
     /// Runs until it is dropped.
-    pub(super) async fn run(self, findings: watch::Sender<Findings>) {
+    pub(super) async fn run(mut self, findings: watch::Sender<Findings>) {
         let mut was_ready = !findings.borrow().is_unchecked;
         // The last result, and how often in a row it came.
         let (mut streak, mut told_at) = ((true, 0_u32), Instant::now());
@@ -71,7 +83,10 @@ impl ReadyCheck {
                 // That says nothing about the task.
                 Err(error) => tracing::debug!(%error, "cannot open a socket for a readiness check"),
                 Ok(sockets) => {
-                    let failure = self.attempt(sockets).await.err();
+                    let failure = match self.attempt(sockets).await {
+                        Err(failure) if failure.is_refused && self.fall_back().await => None,
+                        result => result.err().map(|failure| failure.text),
+                    };
                     let passes = failure.is_none();
                     streak =
                         (passes, if streak.0 == passes { streak.1.saturating_add(1) } else { 1 });
@@ -86,6 +101,22 @@ impl ReadyCheck {
             let longest = if was_ready { Duration::MAX } else { START_INTERVAL };
             sleep_until(began + self.options.interval().min(longest)).await;
         }
+    }
+
+    /// Checks the other address, and keeps to it if that passes.
+    async fn fall_back(&mut self) -> bool {
+        let Some(other) = self.fallback else { return false };
+        let former = std::mem::replace(&mut self.target, other);
+        let passes = match self.sockets() {
+            Ok(sockets) => self.attempt(sockets).await.is_ok(),
+            Err(_) => false,
+        };
+        if passes {
+            self.fallback = Some(former);
+        } else {
+            self.target = former;
+        }
+        passes
     }
 
     fn sockets(&self) -> io::Result<Sockets> {
@@ -110,7 +141,7 @@ impl ReadyCheck {
         }
     }
 
-    async fn attempt(&self, sockets: Sockets) -> Result<(), String> {
+    async fn attempt(&self, sockets: Sockets) -> Result<(), Failure> {
         let (limit, mut status) = (self.options.timeout(), None);
         let deadline = Instant::now() + limit;
         let is_in_time = match sockets {
@@ -127,6 +158,8 @@ impl ReadyCheck {
                 timeout_at(deadline, exchange).await.unwrap_or(Ok(false))
             }
         };
+        let is_refused =
+            is_in_time.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::ConnectionRefused);
         let why = match (is_in_time, status) {
             (_, Some(200..400)) | (Ok(true), None) => return Ok(()),
             (_, Some(status)) => format!("status {status}"),
@@ -134,7 +167,7 @@ impl ReadyCheck {
             (Err(error), None) => error.to_string(),
             (Ok(false), None) => format!("timeout after {limit:?}"),
         };
-        Err(format!("not ready: {why} (--ready {})", self.probe))
+        Err(Failure { text: format!("not ready: {why} (--ready {})", self.probe), is_refused })
     }
 }
 

@@ -287,3 +287,41 @@ async fn a_login_is_not_on_the_disk_and_the_next_daemon_gets_it_anew() {
     );
     assert_eq!(holding(node.dir.path(), AUTH), [""; 0]);
 }
+
+#[tokio::test]
+async fn an_image_with_repeated_layers_and_keys_in_any_case_runs() {
+    need_root!();
+    let (node, manager) = (Node::new(), Manager::start().await);
+    let _agent = node.agent(&[&manager.addr]);
+    let (base, empty) = (Layer::default().busybox().unwrap().bytes(), Layer::default().bytes());
+    let [one, two] = [b"1\n", b"2\n"].map(|text| Layer::default().file("note", text).bytes());
+    let layers = [base, empty.clone(), one.clone(), empty.clone(), two, one, empty];
+    let run = json!({ "EntryPoint": ["sh", "-c", "cat /note; id -u"], "user": "web" });
+    load(&node, &saved("web:1", &run, &layers)).await;
+    let (status, output) = ended(&node, &manager, of("odd", "web:1", |_| {})).await;
+    assert_eq!(output, "1\n33\n", "{status:?}");
+}
+
+#[cfg(target_arch = "x86_64")]
+#[tokio::test]
+async fn a_32_bit_program_runs_under_the_same_restrictions() {
+    need_root!();
+    let (node, manager) = (Node::new(), Manager::start().await);
+    let _agent = node.agent(&[&manager.addr]);
+    // It calls `unshare(0)`, which only a filter refuses, and exits with the error number.
+    let code = b"\xb8\x36\x01\0\0\x31\xdb\xcd\x80\x29\xc3\xb8\x01\0\0\0\xcd\x80";
+    let (base, headers) = (0x0804_8000_u32, 52 + 32);
+    let size = headers + u32::try_from(code.len()).unwrap();
+    // The ELF header for the i386, and one segment with the whole file.
+    let header = [0x0003_0002, 1, base + headers, 52, 0, 0, 0x0020_0034, 1, 0];
+    let segment = [1, 0, base, base, size, size, 5, 0x1000];
+    let mut program = b"\x7fELF\x01\x01\x01\0\0\0\0\0\0\0\0\0".to_vec();
+    program.extend(header.into_iter().chain(segment).flat_map(u32::to_le_bytes));
+    program.extend(code);
+    let layer = Layer::default().busybox().unwrap().file("old", &program).bytes();
+    load(&node, &saved("web:1", &json!({ "Cmd": ["sh", "-c", "/old; echo $?"] }), &[layer])).await;
+    let (status, output) = ended(&node, &manager, of("default", "web:1", |_| {})).await;
+    assert_eq!(output, format!("{}\n", libc::EPERM), "{status:?}");
+    let admin = |it: &mut ContainerSpec| it.cap_add = words(&["SYS_ADMIN"]);
+    assert_eq!(ended(&node, &manager, of("admin", "web:1", admin)).await.1, "0\n");
+}

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use shoal_shim::exec::Exec;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::options::{Options, failed};
@@ -50,13 +52,15 @@ impl Runner for NativeRunner {
 
     async fn run(&self, command: &[String]) -> Result<Ran, ExecutorError> {
         let exec = Exec { argv: command.to_vec(), ..Exec::default() };
-        let mut child = Command::from(exec.command(&self.options.shim_exe, &self.dir))
+        let spawned = Command::from(exec.command(&self.options.shim_exe, &self.dir))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| failed("start a command in the task", &error))?;
+            .spawn();
+        let mut guard = TerminateOnDrop(
+            spawned.map_err(|error| failed("start a command in the task", &error))?,
+        );
+        let child = &mut guard.0;
         let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
         let streams = (child.stdout.take(), child.stderr.take());
         let ended = {
@@ -76,6 +80,18 @@ impl Runner for NativeRunner {
         let output = String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned();
         // Only a signal leaves no code, and then it was killed from outside.
         Ok(Ran { code: status.code().unwrap_or(128), output })
+    }
+}
+
+/// Sends SIGTERM to a process that still runs, which then kills the command with its children.
+struct TerminateOnDrop(Child);
+
+impl Drop for TerminateOnDrop {
+    fn drop(&mut self) {
+        // A child has its id only until it is reaped.
+        if let Some(pid) = self.0.id() {
+            let _ = kill(Pid::from_raw(pid.cast_signed()), Signal::SIGTERM);
+        }
     }
 }
 

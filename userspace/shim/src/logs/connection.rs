@@ -15,6 +15,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 
 use super::config::Address;
+use super::tcp::Tcp;
 
 /// For one address to accept a connection, and for each answer of a TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,8 +26,8 @@ pub(super) enum Connection {
     Unix(UnixStream),
     Unixgram(UnixDatagram),
     Udp(UdpSocket),
-    Tcp(TcpStream),
-    Tls(Box<StreamOwned<ClientConnection, TcpStream>>),
+    Tcp(Tcp),
+    Tls(Box<StreamOwned<ClientConnection, Tcp>>),
 }
 
 impl Connection {
@@ -43,7 +44,7 @@ impl Connection {
             Address::Tls(host, port, tls) => {
                 let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
                 let mut socket = tcp(host, *port)?;
-                socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+                socket.stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
                 let session = ClientConnection::new(Arc::new(tls.client()?), name);
                 let mut session = session.map_err(io::Error::other)?;
                 while session.is_handshaking() {
@@ -60,9 +61,11 @@ impl Connection {
             Self::Unix(stream) => stream.write_all(message),
             Self::Unixgram(socket) => socket.send(message).map(drop),
             Self::Udp(socket) => socket.send(message).map(drop),
-            Self::Tcp(stream) => still_open(stream).and_then(|()| stream.write_all(message)),
+            Self::Tcp(stream) => {
+                still_open(&stream.stream).and_then(|()| stream.write_all(message))
+            }
             Self::Tls(stream) => {
-                still_open(&stream.sock)?;
+                still_open(&stream.sock.stream)?;
                 stream.write_all(message).and_then(|()| stream.flush())
             }
         }
@@ -74,7 +77,7 @@ impl Connection {
         let Self::Tls(mut stream) = self else { return Ok(()) };
         stream.conn.send_close_notify();
         stream.flush()?;
-        stream.sock.shutdown(Shutdown::Write)?;
+        stream.sock.stream.shutdown(Shutdown::Write)?;
         io::copy(&mut stream.sock, &mut io::sink()).map(drop)
     }
 }
@@ -88,9 +91,9 @@ fn still_open(stream: &TcpStream) -> io::Result<()> {
     }
 }
 
-fn tcp(host: &str, port: u16) -> io::Result<TcpStream> {
+fn tcp(host: &str, port: u16) -> io::Result<Tcp> {
     let connect = |addr| TcpStream::connect_timeout(&addr, CONNECT_TIMEOUT);
-    first((host, port).to_socket_addrs()?, connect)
+    Tcp::new(first((host, port).to_socket_addrs()?, connect)?, host)
 }
 
 fn udp(host: &str, port: u16) -> io::Result<UdpSocket> {

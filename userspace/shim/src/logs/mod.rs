@@ -16,6 +16,7 @@ mod message;
 pub mod reader;
 pub mod record;
 mod segment;
+mod tcp;
 mod tls;
 
 pub use config::{Address, Config, Entry, Format, Protocol, Receiver, Syslog, SyslogFormat};
