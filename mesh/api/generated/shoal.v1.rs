@@ -277,6 +277,14 @@ pub struct Mount {
     pub tmpfs_mode: ::core::option::Option<u32>,
     #[prost(message, optional, tag = "14")]
     pub notation: ::core::option::Option<MountNotation>,
+    /// `TMPFS` only: whether programs on it may run.
+    #[prost(bool, tag = "15")]
+    pub tmpfs_exec: bool,
+    /// `TMPFS` only: the owner and the group of its root directory.
+    #[prost(uint32, tag = "16")]
+    pub tmpfs_uid: u32,
+    #[prost(uint32, tag = "17")]
+    pub tmpfs_gid: u32,
 }
 /// How a client of the Engine API wrote a mount, so that it reads back the same. It has no effect.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7587,6 +7595,10 @@ pub struct RouteNetwork {
     /// As in `NetworkSpec`.
     #[prost(bool, tag = "6")]
     pub attachable: bool,
+    /// The names and aliases of its services that have no virtual IP, in lower case and sorted. They
+    /// are never resolved outside the cluster, even while they lead to no task.
+    #[prost(string, repeated, tag = "7")]
+    pub dnsrr_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A service's virtual IP on a network. Key: number.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -93,7 +93,7 @@ pub struct Agent {
     remove: Option<oneshot::Sender<()>>,
     state_dir: PathBuf,
     restart_notice: watch::Sender<RestartNotice>,
-    _flow_sweep: JoinSet<()>,
+    _housekeeping: JoinSet<()>,
 }
 
 /// What the daemon reads from a running agent, and asks of it.
@@ -193,8 +193,8 @@ impl Agent {
         let own = own.map(|address| SocketAddr::new(address, config.data_path_port));
         let handles = driver.handles();
         let measured = MeasuredTasks::new(handles.meter);
-        let mut flow_sweep = JoinSet::new();
-        flow_sweep.spawn(supervise("flow-sweep", sweep_flows(measured.clone())));
+        let mut housekeeping = JoinSet::new();
+        housekeeping.spawn(supervise("flow-sweep", sweep_flows(measured.clone())));
         let ipsec = IpsecSender::new(handles.ipsec_peers);
         // The data plane and the probes follow each other.
         let local_view = watch::Sender::default();
@@ -262,6 +262,8 @@ impl Agent {
             obstacles: Arc::new(Obstacles::watch(config.state_dir.clone(), engine)),
             shutdown: ShutdownSignal::default(),
         });
+        housekeeping
+            .spawn(supervise("host-dns", shoal_runtime::host_servers::follow(tasks.clone())));
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, dataplane.clone(), peers.receiver(), ipsec);
         let paths = data_path.ways(&dataplane, config.data_path_port);
@@ -309,7 +311,7 @@ impl Agent {
             remove: Some(remove),
             state_dir: config.state_dir,
             restart_notice,
-            _flow_sweep: flow_sweep,
+            _housekeeping: housekeeping,
         })
     }
 

@@ -44,6 +44,7 @@ object! {
     TmpfsOptions {
         size: u64 = "SizeBytes",
         mode: u32 = "Mode",
+        options: Vec<Vec<String>> = "Options",
     }
 }
 
@@ -53,6 +54,8 @@ fn shown<T: Default + PartialEq>(even_if_empty: bool, options: T) -> Option<T> {
 
 impl From<cluster::Mount> for Mount {
     fn from(mount: cluster::Mount) -> Self {
+        let words = |option: String| option.split('=').map(str::to_owned).collect();
+        let tmpfs_options = mount.tmpfs_options().into_iter().map(words).collect();
         let cluster::Mount {
             r#type,
             source,
@@ -67,6 +70,9 @@ impl From<cluster::Mount> for Mount {
             subpath,
             tmpfs_size_bytes: size,
             tmpfs_mode,
+            tmpfs_exec: _,
+            tmpfs_uid: _,
+            tmpfs_gid: _,
             notation,
         } = mount;
         let MountNotation { consistency, empty_options, empty_driver } =
@@ -91,7 +97,7 @@ impl From<cluster::Mount> for Mount {
             ),
             tmpfs: shown(
                 is_empty(MountType::Tmpfs),
-                TmpfsOptions { size, mode, rest: Rest::new() },
+                TmpfsOptions { size, mode, options: tmpfs_options, rest: Rest::new() },
             ),
             rest: Rest::new(),
         }
@@ -120,8 +126,7 @@ impl TryFrom<Mount> for cluster::Mount {
         // Swarm drops the other options of a bind mount, such as `CreateMountpoint`, too. Without
         // this one, submounts could be writable.
         refuse(&bind.rest, "BindOptions", &["ReadOnlyForceRecursive"])?;
-        refuse(&tmpfs.rest, "TmpfsOptions", &["Options"])?;
-        Ok(Self {
+        let mut stored = Self {
             r#type: MountType::to_stored(kind)?,
             source,
             target,
@@ -138,7 +143,12 @@ impl TryFrom<Mount> for cluster::Mount {
             tmpfs_size_bytes: tmpfs.size,
             tmpfs_mode: non_default(tmpfs.mode),
             notation,
-        })
+            ..Self::default()
+        };
+        for option in tmpfs.options {
+            stored.set_tmpfs_option(&option.join("=")).map_err(Error::Unsupported)?;
+        }
+        Ok(stored)
     }
 }
 
@@ -157,5 +167,17 @@ mod tests {
         };
         assert!(matches!(stored(true), Err(Error::Unsupported(_))));
         assert!(stored(false).unwrap().read_only);
+    }
+
+    #[test]
+    fn the_options_of_a_tmpfs_read_back_the_same() {
+        let options = json!({ "Options": [["exec"], ["uid", "9"], ["gid", "8"]] });
+        let json = json!({ "Type": "tmpfs", "TmpfsOptions": options }).to_string();
+        let stored =
+            cluster::Mount::try_from(serde_json::from_str::<Mount>(&json).unwrap()).unwrap();
+        assert_eq!((stored.tmpfs_exec, stored.tmpfs_uid, stored.tmpfs_gid), (true, 9, 8));
+        assert_eq!(serde_json::to_value(Mount::from(stored)).unwrap()["TmpfsOptions"], options);
+        let unknown = serde_json::from_str::<Mount>(&json.replace("exec", "suid")).unwrap();
+        assert!(cluster::Mount::try_from(unknown).is_err());
     }
 }

@@ -14,6 +14,7 @@ pub mod file_limit;
 mod findings;
 pub mod health;
 pub mod host;
+pub mod host_servers;
 mod kernel_settings;
 mod mixed;
 pub mod native;

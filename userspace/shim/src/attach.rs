@@ -162,7 +162,7 @@ fn add_to_read_only(target: &Path) -> Result<(), MountError> {
             Err(_) => trees.extend(bound(&path, true).map(|tree| (tree, path.is_dir(), path))),
         }
     }
-    let source = Source::Tmpfs { size_bytes: 0, mode: 0o755 };
+    let source = Source::Tmpfs { size_bytes: 0, mode: 0o755, exec: false, owner: (0, 0) };
     tmpfs(&Mount { target: directory.clone(), read_only: false, source })?;
     for (tree, is_directory, path) in trees {
         mount_point(&path, is_directory)?;
@@ -272,12 +272,15 @@ pub(super) fn attach(tree: &OwnedFd, target: &Path) -> Result<(), MountError> {
 }
 
 fn tmpfs(wanted: &Mount) -> Result<(), MountError> {
-    let Source::Tmpfs { size_bytes, mode } = wanted.source else { return Ok(()) };
-    let mut options = format!("mode={mode:o}");
+    let Source::Tmpfs { size_bytes, mode, exec, owner: (uid, gid) } = wanted.source else {
+        return Ok(());
+    };
+    let mut options = format!("mode={mode:o},uid={uid},gid={gid}");
     if size_bytes > 0 {
         options += &format!(",size={size_bytes}");
     }
-    let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    let mut flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+    flags.set(MsFlags::MS_NOEXEC, !exec);
     if wanted.read_only {
         flags |= MsFlags::MS_RDONLY;
     }

@@ -223,6 +223,12 @@ pub enum Source {
         size_bytes: u64,
         /// Permission bits.
         mode: u32,
+        /// Whether programs on it may run.
+        #[serde(default)]
+        exec: bool,
+        /// The user and the group of its root directory.
+        #[serde(default)]
+        owner: (u32, u32),
     },
 }
 

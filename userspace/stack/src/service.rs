@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use shoal_api::{
-    BRIDGE, EndpointSpec, FailureAction, FileReference, LogDriver, Mount, NetworkAttachmentConfig,
-    PortConfig, Predefined, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec, labels,
-    validate,
+    BRIDGE, EndpointSpec, FailureAction, FileReference, LogDriver, Mount, MountType,
+    NetworkAttachmentConfig, PortConfig, Predefined, RestartCondition, RestartPolicy, ServiceSpec,
+    TaskSpec, labels, validate,
 };
 
 use crate::at::{At, Error, Note};
@@ -21,6 +21,9 @@ use crate::{container, deploy, devices, ports, positions, units, volumes};
 pub(crate) const DEFAULT: &str = "default";
 /// The key that keeps such a service off it, and so on no network. Compose has none for that.
 const DEFAULT_KEY: &str = "x-default-network";
+
+/// The directory of POSIX shared memory.
+const SHM: &str = "/dev/shm";
 
 /// Keys that mean nothing for tasks on many nodes, and what does it instead.
 const IGNORED: &[(&str, &str)] = &[
@@ -46,7 +49,6 @@ const IGNORED: &[(&str, &str)] = &[
     ("privileged", "privileged mode is not supported: use cap_add"),
     ("pull_policy", "nodes query the registry at each start: see --image-pull of the daemon"),
     ("runtime", "each node has one runtime"),
-    ("shm_size", "use a volume of type tmpfs at /dev/shm"),
     ("storage_opt", "writable layer quotas are not supported"),
     ("userns_mode", "tasks use the host's user namespace"),
     ("uts", "each task has a private UTS namespace"),
@@ -314,6 +316,12 @@ fn mounts(
             notes.push(node.at.note(format!("{what}: {target:?} is mounted without {options:?}")));
         }
         mounts.push(mount);
+    }
+    // As in Docker, a mount at that path takes precedence, and 0 means the default size.
+    let shm_size = fields.read_unless_empty("shm_size", units::bytes)?.filter(|size| *size > 0);
+    if let Some(size) = shm_size.filter(|_| mounts.iter().all(|it| it.target != SHM)) {
+        let (kind, target) = (MountType::Tmpfs.into(), SHM.to_owned());
+        mounts.push(Mount { r#type: kind, target, tmpfs_size_bytes: size, ..Mount::default() });
     }
     mounts.sort_by(|one, other| one.target.cmp(&other.target));
     Ok(mounts)

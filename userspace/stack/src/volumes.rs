@@ -143,6 +143,10 @@ pub(crate) fn mount(
     if let Some(mut tmpfs) = fields.part("tmpfs")? {
         mount.tmpfs_size_bytes = tmpfs.bytes("size")?.unwrap_or_default();
         mount.tmpfs_mode = tmpfs.read("mode", units::mode)?;
+        for option in tmpfs.items("options") {
+            let set = mount.set_tmpfs_option(option.as_text().unwrap_or_default());
+            set.map_err(|why| tmpfs.fault("options", option, why))?;
+        }
         tmpfs.end_with_notes(notes)?;
     }
     fields.end()?;
@@ -170,31 +174,17 @@ pub(crate) fn tmpfs(text: &str) -> Result<(Mount, Vec<&str>), String> {
     }
     let mut mount =
         Mount { r#type: MountType::Tmpfs.into(), target: target.to_owned(), ..Mount::default() };
-    let (mut ignored, mut has_owner) = (Vec::new(), false);
+    let mut ignored = Vec::new();
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
             Some(("size", size)) => mount.tmpfs_size_bytes = units::bytes(size)?,
             Some(("mode", mode)) => mount.tmpfs_mode = Some(units::mode(&format!("0{mode}"))?),
             None if option == "ro" => mount.read_only = true,
             // What every tmpfs of a task has.
-            None if matches!(option, "defaults" | "rw" | "nosuid" | "nodev" | "noexec") => {}
-            Some(("uid" | "gid", id)) => {
-                has_owner |= id != "0";
-                ignored.push(option);
-            }
+            None if matches!(option, "defaults" | "rw" | "nosuid" | "nodev") => {}
             None if TMPFS_IGNORED.contains(&option) => ignored.push(option),
-            None if option == "exec" => {
-                return Err("a tmpfs mount cannot have 'exec': remove the option, or mount a \
-                            volume with driver_opts {type: tmpfs, device: tmpfs}"
-                    .to_owned());
-            }
-            _ => return Err(format!("'{option}' is not a tmpfs option: use size and mode")),
+            _ => mount.set_tmpfs_option(option)?,
         }
-    }
-    if has_owner && mount.tmpfs_bits() & 0o007 != 0o007 {
-        return Err("a tmpfs mount belongs to root, so its mode would lock out that uid or gid: \
-                    use mode=1777"
-            .to_owned());
     }
     Ok((mount, ignored))
 }
@@ -243,6 +233,9 @@ mod tests {
     fn a_tmpfs_has_a_size_and_bits() {
         let (mount, _) = tmpfs("/run:size=64m,mode=1770,noexec").unwrap();
         assert_eq!((mount.tmpfs_size_bytes, mount.tmpfs_mode), (64 << 20, Some(0o1770)));
+        let (owned, ignored) = tmpfs("/run:gid=8,exec,uid=9,noatime").unwrap();
+        assert_eq!(owned.tmpfs_options(), ["exec", "uid=9", "gid=8"]);
+        assert_eq!(ignored, ["noatime"]);
         assert!(tmpfs("/run:colour=red").is_err() && tmpfs("/run:size=x").is_err());
     }
 }

@@ -37,6 +37,9 @@ impl Feature {
     pub const SLOT_ACTIONS: Self = Self::for_managers("stopping or starting a task", 6);
     /// The certificate of a forced recovery.
     const RECOVERY: Self = Self::for_managers("a forced recovery", 6);
+    /// The owner and the `exec` option of a tmpfs.
+    const TMPFS_OPTIONS: Self =
+        Self { name: "a tmpfs with exec, uid or gid", level: 6, needs_workers: true };
 
     const fn for_managers(name: &'static str, level: u32) -> Self {
         Self { name, level, needs_workers: false }
@@ -45,7 +48,12 @@ impl Feature {
     /// Returns the features that a spec uses.
     pub fn used_by(spec: &ServiceSpec) -> impl Iterator<Item = Self> {
         let options = OPTIONS.iter().filter(|it| it.level > OLDEST_LEVEL && it.field.is_set(spec));
-        options.map(|it| Self { name: it.flag, level: it.level, needs_workers: true })
+        let options =
+            options.map(|it| Self { name: it.flag, level: it.level, needs_workers: true });
+        let containers = spec.task.iter().flat_map(|task| &task.container);
+        let mut mounts = containers.flat_map(|container| &container.mounts);
+        let has_tmpfs_options = mounts.any(|mount| !mount.tmpfs_options().is_empty());
+        options.chain(has_tmpfs_options.then_some(Self::TMPFS_OPTIONS))
     }
 
     /// Returns the features that the new spec uses and the old one did not.

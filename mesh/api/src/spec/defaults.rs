@@ -70,6 +70,33 @@ impl Mount {
     pub fn tmpfs_bits(&self) -> u32 {
         self.tmpfs_mode.unwrap_or(TMPFS_MODE)
     }
+
+    /// Returns the options of a tmpfs other than its size and mode, as mount(8) spells them.
+    #[must_use]
+    pub fn tmpfs_options(&self) -> Vec<String> {
+        let ids = [("uid", self.tmpfs_uid), ("gid", self.tmpfs_gid)].into_iter();
+        let ids = ids.filter(|(_, id)| *id != 0).map(|(name, id)| format!("{name}={id}"));
+        self.tmpfs_exec.then(|| "exec".to_owned()).into_iter().chain(ids).collect()
+    }
+
+    /// Sets one of the [`tmpfs_options`](Self::tmpfs_options), or `noexec`.
+    ///
+    /// # Errors
+    /// The option is unknown, or an id is not a number.
+    pub fn set_tmpfs_option(&mut self, option: &str) -> Result<(), String> {
+        let number = |id: &str| id.parse().map_err(|_| format!("'{option}' needs a numeric id"));
+        match option.split_once('=') {
+            None if matches!(option, "exec" | "noexec") => self.tmpfs_exec = option == "exec",
+            Some(("uid", id)) => self.tmpfs_uid = number(id)?,
+            Some(("gid", id)) => self.tmpfs_gid = number(id)?,
+            _ => {
+                return Err(format!(
+                    "'{option}' is not a tmpfs option: a tmpfs has size, mode, exec, uid and gid"
+                ));
+            }
+        }
+        Ok(())
+    }
 }
 
 impl PortConfig {

@@ -127,7 +127,9 @@ fn options(mount: &Mount, kind: MountType) -> Result<(), InvalidMount> {
         || !mount.driver_options.is_empty()
         || !mount.labels.is_empty()
         || !mount.subpath.is_empty();
-    let tmpfs = mount.tmpfs_size_bytes != 0 || mount.tmpfs_mode.is_some();
+    let tmpfs = mount.tmpfs_size_bytes != 0
+        || mount.tmpfs_mode.is_some()
+        || !mount.tmpfs_options().is_empty();
     let given = [
         (MountType::Bind, bind, "BindOptions"),
         (MountType::Volume, volume, "VolumeOptions"),

@@ -10,6 +10,7 @@
 //! [`DRAIN_TIMEOUT`], and the [`RESTART_GRACE`] of a silent daemon. A task without an address gets
 //! no connections and need not wait.
 
+mod dnsrr;
 mod drains;
 mod files;
 mod messages;
@@ -285,6 +286,7 @@ impl AssignmentSets {
                 news.tasks.extend(store.tasks_and_forwarders(id).filter(has_address).map(id_of));
             }
         }
+        self.routes.dnsrr_names();
     }
 
     /// Follows a change of a task, and notes what its node must be told.

@@ -20,6 +20,7 @@ use shoal_api::{
 use crate::id::{Id, digest64};
 use crate::store::Store;
 
+use super::dnsrr::DnsrrNames;
 use super::messages::Changes;
 use super::outages::Outages;
 use super::slow_start::SlowStarts;
@@ -41,6 +42,7 @@ pub(super) struct Routes {
     /// The parts of nodes and services that the routes of their tasks depend on.
     known_nodes: BTreeMap<Id, NodeView>,
     known_services: BTreeMap<Id, ServiceView>,
+    dnsrr: DnsrrNames,
     /// For each replicated service the highest slot in which a task ever ran. Higher slots have no
     /// part in the ring yet.
     reached: BTreeMap<Id, u64>,
@@ -87,6 +89,7 @@ impl Routes {
                 internal: network.spec.as_ref().is_some_and(|spec| spec.internal),
                 subnet6: network.subnet6.clone(),
                 attachable: network.spec.as_ref().is_some_and(|spec| spec.attachable),
+                dnsrr_names: self.dnsrr.on(&network.id, network.name()),
             };
             (network.vni, route)
         });
@@ -149,6 +152,7 @@ impl Routes {
     /// A service was created, changed or removed. Returns whether the routes of its tasks may
     /// change, too.
     pub(super) fn service(&mut self, id: &Id, service: Option<&Service>) -> bool {
+        self.dnsrr.follow(id, service);
         let view = service.map(|service| {
             let shares = (service.balancing().slow_start_ns, service.stable_version());
             ServiceView(
@@ -205,6 +209,24 @@ impl Routes {
             self.reached.remove(id);
         }
         before != view
+    }
+
+    /// Updates the names that networks have of services without a virtual IP. This must come after
+    /// the services.
+    pub(super) fn dnsrr_names(&mut self) {
+        let changed = std::mem::take(&mut self.dnsrr.changed);
+        if changed.is_empty() {
+            return;
+        }
+        for (id, vni) in &self.known_networks {
+            let is_changed =
+                |it: &&RouteNetwork| changed.contains(&it.network_id) || changed.contains(&it.name);
+            let Some(mut route) = self.networks.get(*vni).filter(is_changed).cloned() else {
+                continue;
+            };
+            route.dnsrr_names = self.dnsrr.on(&route.network_id, &route.name);
+            self.networks.set(id, *vni, Some((*vni, route)));
+        }
     }
 
     fn routes_of(&self, service: &Service, places: u64) -> Vec<(u32, RouteVirtualIp)> {

@@ -378,6 +378,27 @@ fn every_node_is_told_of_networks_addresses_and_names() {
     assert!(!items(&bed).iter().any(|it| matches!(it, Item::VirtualIp(_) | Item::Backend(_))));
 }
 
+#[test]
+fn every_node_knows_the_names_of_a_service_without_a_virtual_ip_or_tasks() {
+    let mut bed = with(&["back", "other"]);
+    let mut db = on("DB", 0, &["back"]);
+    db.task.as_mut().unwrap().networks[0].aliases = vec!["postgres".into()];
+    db.endpoint.get_or_insert_default().set_mode(EndpointMode::Dnsrr);
+    let changed = |bed: &mut Bed| {
+        let sent = std::mem::take(&mut bed.sent).into_iter().filter(|(to, _)| to.ends_with("n2"));
+        let items = sent.flat_map(|(_, message)| message.changes).filter_map(|it| it.item);
+        Vec::from_iter(items.filter_map(|item| match item {
+            Item::Network(it) => Some(format!("{}: {}", it.name, it.dnsrr_names.join(" "))),
+            _ => None,
+        }))
+    };
+    bed.sent.clear();
+    bed.create(db).unwrap();
+    assert_eq!(changed(&mut bed), ["back: db postgres"]);
+    bed.remove("DB").unwrap();
+    assert_eq!(changed(&mut bed), ["back: "]);
+}
+
 /// A node wants a container on networks.
 fn attach(bed: &mut Bed, node: &str, networks: &[&str]) -> Result<String, Refusal> {
     connect(bed, node, "", networks)

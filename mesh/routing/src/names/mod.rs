@@ -65,6 +65,21 @@ impl Names {
         })
     }
 
+    /// Whether a name stands for a service on one of these networks or for its tasks, even if
+    /// [`lookup`](Self::lookup) finds no address.
+    #[must_use]
+    pub fn is_service(&self, networks: &[u32], name: &str) -> bool {
+        let name = name.trim_end_matches('.').to_ascii_lowercase();
+        let name = name.strip_prefix("tasks.").unwrap_or(&name);
+        networks.iter().filter_map(|vni| self.networks.get(vni)).any(|network| {
+            let unqualified = name.strip_suffix(&format!(".{}", network.name.to_ascii_lowercase()));
+            unqualified.into_iter().chain([name]).map(str::to_owned).any(|name| {
+                network.dnsrr_names.binary_search(&name).is_ok()
+                    || self.services.contains_key(&(network.vni, name))
+            })
+        })
+    }
+
     /// * `places` - networks, each with the name to look for there.
     fn among(&self, places: &[(u32, &str)], stack: &str) -> Option<Vec<IpAddr>> {
         let find = |stack| {

@@ -285,3 +285,28 @@ fn a_server_that_hangs_is_replaced_and_one_whose_daemon_hangs_is_not() {
     cluster.must(lab.kill("n1"));
     answers_for(2);
 }
+
+#[test]
+fn a_dns_server_that_is_a_service_resolves_external_names() {
+    needs_root!();
+    let cluster = Cluster::up_with("nd", 1, 1);
+    cluster.shoal(&["network", "create", "back"]);
+    let server = cluster.shells("dns", &["--network", "back"]).remove(0);
+    let socket = cluster.must(server.inside(|| Ok(UdpSocket::bind("0.0.0.0:53")?)));
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((_, client)) = socket.recv_from(&mut query) {
+            let header = [0x81, 0x80, 0, 1, 0, 1, 0, 0, 0, 0];
+            let question = &query[12..12 + 1 + usize::from(query[12]) + 5];
+            let record = [0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 0, 0, 4, 192, 0, 2, 1];
+            let _ = socket.send_to(&[&query[..2], &header, question, &record].concat(), client);
+        }
+    });
+    // The gateway has the network's first address, and the service's virtual IP the second.
+    let client = cluster.shells("app", &["--network", "back", "--dns", "10.0.1.2"]).remove(0);
+    cluster.must(client.inside(|| resolve("outside")));
+    let before = next_server(&cluster, "n1", 0);
+    cluster.must(cluster.lab.stop("n1", Signal::SIGKILL).and_then(|()| cluster.lab.start("n1")));
+    next_server(&cluster, "n1", before);
+    cluster.must(client.inside(|| resolve("outside")));
+}

@@ -1,6 +1,7 @@
 //! Container settings of a service's spec, as real tasks find them.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use crate::common::disk::StateDisk;
@@ -9,6 +10,7 @@ use crate::common::node::{Node, alive, container, script, signal};
 use crate::common::{eventually, root};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::Signal;
+use rustix::fs::XattrFlags;
 use shoal_api::{
     BindPropagation, ContainerSpec, Device, DnsConfig, HealthConfig, Mount, MountType, Obstacle,
     ResourceLimits, ResourceRequirements, Task, TaskState, TaskStatus, Ulimit,
@@ -604,4 +606,71 @@ async fn a_task_cannot_make_the_calls_that_are_for_capabilities_it_lacks() {
     let bed = (&node, &manager);
     check(bed, ("closed", text), |_| {}, "Operation not permitted\nmade\n").await;
     check(bed, ("open", text), |it| it.cap_add = words(&["SYS_ADMIN"]), "made\n").await;
+}
+
+#[tokio::test]
+async fn a_tmpfs_has_its_owner_and_runs_programs_only_with_exec() {
+    need_root!();
+    let (node, manager) = (Node::new(), Manager::start().await);
+    let _agent = node.agent(&[&manager.addr]);
+    let text = "for dir in /a /b; do stat -c %u:%g $dir; cp /bin/true $dir; \
+                $dir/true 2> /dev/null && echo runs || echo refused; done";
+    let [plain, owned] = ["/a", "/b"].map(|target| mount(MountType::Tmpfs, "", target));
+    let owned = Mount { tmpfs_exec: true, tmpfs_uid: 9, tmpfs_gid: 8, ..owned };
+    let expected = "0:0\nrefused\n9:8\nruns\n";
+    check((&node, &manager), ("tmpfs", text), |it| it.mounts = vec![plain, owned], expected).await;
+}
+
+#[tokio::test]
+async fn an_entrypoint_that_drops_root_keeps_its_output_and_file_capabilities() {
+    need_root!();
+    let (node, manager) = (Node::new(), Manager::start().await);
+    let _agent = node.agent(&[&manager.addr]);
+    let bed = (&node, &manager);
+    let text = "setpriv --reuid 1 --regid 1 --clear-groups sh -c 'echo out > /dev/stdout'";
+    check(bed, ("stdout", text), |_| {}, "out\n").await;
+
+    let dir = tempfile::tempdir_in("/var/lib").unwrap();
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o755)).unwrap();
+    let grep = dir.path().join("grep");
+    fs::copy("/bin/grep", &grep).unwrap();
+    // This is `cap_net_admin=ep`, as `struct vfs_cap_data` of revision 2.
+    let value = [0x0200_0001_u32, 1 << 12, 0, 0, 0].map(u32::to_le_bytes).concat();
+    rustix::fs::setxattr(&grep, "security.capability", &value, XattrFlags::empty()).unwrap();
+    for (id, program, bits) in [("capable", "/in/grep", 0x1000), ("plain", "/bin/grep", 0)] {
+        let harden = |it: &mut ContainerSpec| {
+            it.command = words(&[program, "CapPrm", "/proc/self/status"]);
+            it.args.clear();
+            it.mounts = vec![mount(MountType::Bind, dir.path().to_str().unwrap(), "/in")];
+            (it.user, it.cap_add) = ("daemon".into(), words(&["NET_ADMIN"]));
+            it.privileges.get_or_insert_default().no_new_privileges = true;
+        };
+        check(bed, (id, ""), harden, &format!("CapPrm:\t{bits:016x}\n")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_check_has_its_own_process_group_which_a_timeout_kills() {
+    need_root!();
+    let (node, manager) = (Node::new(), Manager::start().await);
+    let _agent = node.agent(&[&manager.addr]);
+    // The first check signals its group, the next three hang, and the later ones pass.
+    let check = "echo >> /tmp/runs; case $(wc -l < /tmp/runs) in \
+                 1) kill -KILL 0;; [234]) trap '' TERM; sleep 777 || exit 1;; esac";
+    let health = HealthConfig {
+        test: words(&["CMD-SHELL", check]),
+        interval_ns: 50_000_000,
+        timeout_ns: 500_000_000,
+        retries: 1_000,
+        ..HealthConfig::default()
+    };
+    manager.put(container("checked", "sleep 600", |it| it.healthcheck = Some(health)));
+    manager.reached("checked", TaskState::Running).await;
+    let procs = node.task_cgroup("checked").unwrap().join("cgroup.procs");
+    eventually("no hung check is left", || {
+        let command = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let procs = fs::read_to_string(&procs).unwrap();
+        procs.lines().all(|pid| command(pid) != "sleep\x00777\0").then_some(())
+    })
+    .await;
 }

@@ -179,7 +179,10 @@ async fn a_container_has_its_secrets_in_memory_and_nobody_else_has_them() {
     host.manager.put(container("t1", probe, |spec| {
         spec.read_only = true;
         let tmpfs = MountType::Tmpfs.into();
-        spec.mounts = vec![Mount { r#type: tmpfs, target: "/scratch".into(), ..Mount::default() }];
+        let plain = Mount { r#type: tmpfs, target: "/scratch".into(), ..Mount::default() };
+        let target = "/programs".into();
+        spec.mounts =
+            vec![Mount { target, tmpfs_exec: true, tmpfs_uid: 9, ..plain.clone() }, plain];
         let owned = FileReference { uid: 1, gid: 2, mode: Some(0o440), ..refer("key", "tls/key") };
         spec.secrets = vec![owned];
         spec.configs = vec![refer("conf", "/scratch/conf")];
@@ -196,6 +199,9 @@ async fn a_container_has_its_secrets_in_memory_and_nobody_else_has_them() {
     for dir in [host.node.dir.path(), &host.lab.host_dir("n1")] {
         assert_eq!(holding(dir, "zebra-crossing"), "", "nothing is on the disk");
     }
+    let mounts = fs::read_to_string(format!("/proc/{pid}/mounts")).unwrap();
+    let programs = mounts.lines().find(|line| line.contains(" /programs ")).unwrap();
+    assert!(programs.contains("uid=9") && !programs.contains("noexec"), "{programs}");
     let path = format!("/proc/{pid}/root/run/secrets/tls/key");
     assert_eq!(fs::read_to_string(&path).unwrap(), "zebra-crossing", "root of the host is root");
     signal(pid, Signal::SIGUSR1);
@@ -455,7 +461,7 @@ async fn what_cannot_run_says_why_in_dockers_words() {
         spec.mounts = vec![Mount { source, target, ..Mount::default() }];
     };
     let cases = [
-        (task("a", "localhost:1/no/such:1", &["x"]), "No such image: localhost:1/no/such:1"),
+        (task("a", "localhost:1/no/such:1", &["x"]), "No such image: localhost:1/no/such:1: "),
         (
             container("c", "", bind),
             "invalid mount config for type \"bind\": bind source path does not exist: /no/such",

@@ -53,8 +53,10 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
         }
     }
     let key = key.to_ascii_lowercase();
-    let is_truth =
-        matches!(key.as_str(), "readonly" | "ro" | "volume-nocopy" | "bind-nonrecursive");
+    let is_truth = matches!(
+        key.as_str(),
+        "readonly" | "ro" | "volume-nocopy" | "bind-nonrecursive" | "tmpfs-exec"
+    );
     let Some(value) = value.or_else(|| is_truth.then_some("true")) else {
         return Err(format!("invalid field '{field}' must be a key=value pair"));
     };
@@ -101,6 +103,9 @@ fn set(mount: &mut Mount, field: &str, given: &mut Vec<&'static str>) -> Result<
         "volume-label" => put(&mut mount.labels, value),
         "volume-opt" => put(&mut mount.driver_options, value),
         "tmpfs-size" => mount.tmpfs_size_bytes = parse::bytes(value).map_err(|_| bad())?,
+        "tmpfs-exec" => mount.tmpfs_exec = truth()?,
+        "tmpfs-uid" => mount.tmpfs_uid = value.parse().map_err(|_| bad())?,
+        "tmpfs-gid" => mount.tmpfs_gid = value.parse().map_err(|_| bad())?,
         "tmpfs-mode" => {
             let mode = u32::from_str_radix(value, 8).ok().filter(|mode| *mode <= 0o7777);
             mount.tmpfs_mode = Some(mode.ok_or_else(bad)?);
@@ -218,6 +223,8 @@ mod tests {
     fn a_tmpfs_has_a_size_and_bits() {
         let tmpfs = mount("type=tmpfs,target=/tmp,tmpfs-size=64m,tmpfs-mode=1770").unwrap();
         assert_eq!((tmpfs.tmpfs_size_bytes, tmpfs.tmpfs_mode), (64 << 20, Some(0o1770)));
+        let owned = mount("type=tmpfs,target=/tmp,tmpfs-exec,tmpfs-uid=9,tmpfs-gid=8").unwrap();
+        assert_eq!(owned.tmpfs_options(), ["exec", "uid=9", "gid=8"]);
     }
 
     #[test]

@@ -81,7 +81,7 @@ services:
       - {type: bind, source: /a, target: /a, read_only: true,
          bind: {propagation: rslave, recursive: disabled}}
       - {type: volume, source: data, target: /b, volume: {nocopy: true, subpath: sub}}
-      - {type: tmpfs, target: /c, tmpfs: {size: 1m, mode: 0700}}
+      - {type: tmpfs, target: /c, tmpfs: {size: 1m, mode: 0700, options: [exec, uid=9, gid=8]}}
     deploy:
       replicas: 2
       endpoint_mode: dnsrr
@@ -126,7 +126,7 @@ const FLAGS: &str = "create --name s_web --replicas 2
     --mount type=bind,src=/a,dst=/a,readonly,bind-propagation=rslave,bind-recursive=disabled
     --mount src=s_data,dst=/b,volume-nocopy,volume-subpath=sub,volume-driver=local,\
             volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-label=com.docker.stack.namespace=s
-    --mount type=tmpfs,dst=/c,tmpfs-size=1m,tmpfs-mode=700
+    --mount type=tmpfs,dst=/c,tmpfs-size=1m,tmpfs-mode=700,tmpfs-exec,tmpfs-uid=9,tmpfs-gid=8
     --update-parallelism 2 --update-delay 1s --update-failure-action continue
     --update-monitor 2s --update-max-failure-ratio 0.5 --update-order start-first
     --rollback-parallelism 2 --rollback-delay 1s --rollback-failure-action continue
@@ -164,6 +164,9 @@ fn mounts() -> Vec<Mount> {
         subpath: String::new(),
         tmpfs_size_bytes: 0,
         tmpfs_mode: None,
+        tmpfs_exec: false,
+        tmpfs_uid: 0,
+        tmpfs_gid: 0,
         // Only the Engine API sets it, and it does not affect the task.
         notation: None,
     };
@@ -175,6 +178,7 @@ fn mounts() -> Vec<Mount> {
     volume.labels = pairs([(NAMESPACE_LABEL, "s")]);
     tmpfs.set_type(MountType::Tmpfs);
     (tmpfs.target, tmpfs.tmpfs_size_bytes, tmpfs.tmpfs_mode) = ("/c".into(), 1 << 20, Some(0o700));
+    (tmpfs.tmpfs_exec, tmpfs.tmpfs_uid, tmpfs.tmpfs_gid) = (true, 9, 8);
     vec![bind, volume, tmpfs]
 }
 

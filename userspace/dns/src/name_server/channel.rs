@@ -43,6 +43,12 @@ pub(super) struct Scope {
     /// Whether it has a default route from its engine.
     #[prost(bool, tag = "6")]
     pub(super) is_routed: bool,
+    /// The domains of `--dns-search`.
+    #[prost(string, repeated, tag = "7")]
+    pub(super) search: Vec<String>,
+    /// How many of the last descriptors are the sockets for the `servers`, two for each.
+    #[prost(uint32, tag = "8")]
+    pub(super) upstream_sockets: u32,
 }
 
 pub(super) async fn send(

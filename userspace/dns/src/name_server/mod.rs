@@ -39,6 +39,7 @@ pub use self::former::VERB;
 use self::handover::Sockets;
 pub use self::handover::release;
 pub use self::process::main;
+use crate::resolver::{TaskSockets, addresses};
 
 /// First and longest delay before a server is started again. Clients wait for 5 s by default.
 const RESTART: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
@@ -79,6 +80,8 @@ struct Entry {
     process: Option<Arc<OwnedFd>>,
     /// A connection to the server that had the sockets before.
     predecessor: Option<Arc<OwnedFd>>,
+    /// These are in the task's network namespace, for the servers of `--dns`.
+    upstream: Arc<[OwnedFd]>,
 }
 
 impl NameServer {
@@ -114,16 +117,20 @@ impl NameServer {
         let (sockets, predecessor) = opened?;
         let process = process_in(netns, pid);
         let key = KEYS.fetch_add(1, Ordering::Relaxed);
+        let dns = crate::resolver::settings(task).cloned().unwrap_or_default();
+        let upstream = connect_inside(netns, &dns.nameservers)?;
         let scope = Scope {
             key,
             networks: crate::resolver::overlays(task),
             stack: task.stack().to_owned(),
-            servers: crate::resolver::servers(task).to_vec(),
+            servers: dns.nameservers,
+            search: dns.search,
+            upstream_sockets: upstream.len().try_into().expect("a task has few servers"),
             has_process: process.is_some(),
             is_routed: task.engine_networks() == shoal_api::EngineNetworks::Routed,
         };
         let (process, predecessor) = (process.map(Arc::new), predecessor.map(Arc::new));
-        let entry = Entry { scope, sockets: Arc::new(sockets), process, predecessor };
+        let entry = Entry { scope, sockets: Arc::new(sockets), process, predecessor, upstream };
         self.tasks.send_modify(|tasks| drop(tasks.insert(key, Arc::new(entry))));
         Ok(Registration { tasks: self.tasks.clone(), key })
     }
@@ -160,6 +167,16 @@ pub fn raise_weight(shims: &Path) {
     {
         warn!(file = %file.display(), %error, "failed to raise the DNS server's CPU weight; busy tasks may delay DNS responses");
     }
+}
+
+/// Opens the sockets for each server that the task has a route to.
+fn connect_inside(netns: &OwnedFd, servers: &[String]) -> io::Result<Arc<[OwnedFd]>> {
+    if servers.is_empty() {
+        return Ok(Arc::default());
+    }
+    let open = |server| TaskSockets::open(server).ok();
+    let open_all = || Ok(addresses(servers).into_iter().filter_map(open).flatten().collect());
+    shoal_shim::netns::inside(netns, open_all)
 }
 
 /// A pidfd, unless the number has passed to a process outside the task: its exit would end the
@@ -289,7 +306,12 @@ async fn feed(
                     continue;
                 }
                 None => {
-                    let more = entry.process.iter().chain(&entry.predecessor);
+                    let more = entry
+                        .process
+                        .iter()
+                        .chain(&entry.predecessor)
+                        .map(|it| &**it)
+                        .chain(&*entry.upstream);
                     let sockets = entry.sockets.descriptors().into_iter();
                     sockets.chain(more.map(AsRawFd::as_raw_fd)).collect()
                 }

@@ -23,8 +23,8 @@ use tokio::task::JoinSet;
 
 use super::handover::{self, Sockets};
 use super::{channel, watchdog};
-use crate::resolver::Resolver;
 use crate::resolver::serving::Serving;
+use crate::resolver::{Forwarder, Resolver, TaskSockets, addresses};
 
 /// The user and group `nobody`.
 const NOBODY: u32 = 65_534;
@@ -83,7 +83,7 @@ fn follow(daemon: &UnixStream) -> io::Result<JoinSet<()>> {
     let mut resolvers = BTreeMap::<u64, Weak<Resolver>>::new();
     let mut tasks = JoinSet::new();
     loop {
-        let (update, descriptors) = match channel::receive(daemon) {
+        let (update, mut descriptors) = match channel::receive(daemon) {
             Ok(received) => received,
             Err(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset) => {
                 return Ok(tasks);
@@ -104,7 +104,12 @@ fn follow(daemon: &UnixStream) -> io::Result<JoinSet<()>> {
             }
             continue;
         }
-        let mut resolver = Resolver::new(scope.networks, names.subscribe(), &scope.servers);
+        let sockets = descriptors.split_off(descriptors.len() - scope.upstream_sockets as usize);
+        let mut sockets = sockets.into_iter();
+        let pairs = std::iter::from_fn(|| Some([sockets.next()?, sockets.next()?]));
+        let sockets = pairs.map(TaskSockets::new).collect::<io::Result<_>>()?;
+        let forwarder = Forwarder::new(&addresses(&scope.servers), sockets, scope.search);
+        let mut resolver = Resolver::new(scope.networks, names.subscribe(), forwarder);
         resolver.is_routed = scope.is_routed;
         let resolver = Arc::new(resolver.in_stack(&scope.stack));
         resolvers.retain(|_, resolver| resolver.strong_count() > 0);

@@ -19,7 +19,7 @@ const HEADER: usize = 12;
 /// than the client takes.
 pub fn question(bytes: &[u8], by_tcp: bool) {
     // On an internal network alone: nobody else is asked.
-    let resolver = Resolver::new(vec![FRONT], names("web", true), &[]);
+    let resolver = Resolver::new(vec![FRONT], names("web", true), Forwarder::default());
     let by = if by_tcp { Protocol::Tcp } else { Protocol::Udp };
     let answer = resolver.respond(bytes, by).now_or_never().expect("it asks nobody");
     let is_question = bytes.len() >= HEADER && bytes[2] & 0x80 == 0;
@@ -39,9 +39,10 @@ pub fn question(bytes: &[u8], by_tcp: bool) {
 /// # Panics
 /// What the task is told cannot be read.
 pub fn reply(bytes: &[u8]) {
-    let asked = ask_for("example.org.", RecordType::A).to_vec().expect("it is small");
+    let query = ask_for("example.org.", RecordType::A);
+    let asked = query.to_vec().expect("it is small");
     let request = wire::decode(&asked, Protocol::Tcp).expect("a good question");
-    let Ok(reply) = forward::read_reply(&request, bytes) else { return };
+    let Ok(reply) = exchange::read_response(&query, bytes) else { return };
     let response = wire::Encoded::new(u16::MAX);
     wire::send(&request, &reply, response.clone()).now_or_never().expect("it waits for nothing");
     let told = response.take();

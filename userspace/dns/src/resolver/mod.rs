@@ -2,7 +2,7 @@
 //!
 //! What [`Names`] know of the task's networks is answered from there, at once and also when no
 //! manager is up; they change together with the kernel's tables. Everything else is asked of the
-//! task's own servers or the host's, from the host, unless all networks of the task are internal.
+//! task's own servers or the host's ([`forward`]), unless all networks of the task are internal.
 //!
 //! This is the request handler. [`wire`] decodes and encodes for it, [`serving`] has the sockets,
 //! and [`name_server`](crate::name_server) the process that it runs in.
@@ -18,35 +18,40 @@ use hickory_server::net::runtime::Time;
 use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
 use parking_lot::Mutex;
 use rand::seq::SliceRandom as _;
-use shoal_api::{EngineNetworks, Task};
+use shoal_api::{DnsConfig, EngineNetworks, Task};
 use shoal_routing::{NAME_SERVER_BEHIND_ENGINE, Names};
 use tokio::sync::{Semaphore, watch};
 
 use crate::host_dns::HostDns;
 
+mod cache;
 #[cfg(any(test, feature = "fuzzing"))]
 mod example;
+mod exchange;
 mod forward;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub(crate) mod serving;
 mod state;
+mod task_sockets;
+mod upstream;
 mod wire;
 
+use self::exchange::Question;
+pub(crate) use self::forward::Forwarder;
+use self::forward::TTL;
 pub(crate) use self::state::Resolver;
+pub(crate) use self::task_sockets::TaskSockets;
+use self::upstream::Reach;
 pub use self::wire::ADDRESS;
 use self::wire::answer_to;
 
 /// Port of other name servers.
 const PORT: u16 = 53;
 
-/// How long an answer may be kept, in seconds: short, so that a client that remembers where tasks
-/// were does not go on asking those that are gone.
-const TTL: u32 = 5;
 /// Questions of one task that wait for others' answers; beyond that they fail at once.
 const WAITING_MAX: usize = 256;
-/// The same of all of a host's tasks, so that it keeps its memory, open files and two thirds of its
-/// ports.
+/// The same of all of a host's tasks, so that it keeps its memory, open files and ports.
 static WAITING_HERE: Semaphore = Semaphore::const_new(8_192);
 /// The most records of an answer: 64 KiB hold no more.
 const RECORDS_MAX: usize = 4_096;
@@ -58,7 +63,8 @@ pub fn is_needed(task: &Task) -> bool {
         return false;
     }
     let has_names = task.attachments.iter().any(|attachment| attachment.vni != 0);
-    has_names || servers(task).is_empty() && !HostDns::suits_tasks()
+    let has_servers = settings(task).is_some_and(|dns| !dns.nameservers.is_empty());
+    has_names || !has_servers && !HostDns::suits_tasks()
 }
 
 /// Where a task finds it. An engine's DNS server forwards the names that it does not know.
@@ -71,30 +77,29 @@ pub fn overlays(task: &Task) -> Vec<u32> {
     task.attachments.iter().map(|attachment| attachment.vni).filter(|vni| *vni != 0).collect()
 }
 
-/// The servers that its spec names.
-pub(crate) fn servers(task: &Task) -> &[String] {
-    let container = task.spec.as_ref().and_then(|spec| spec.container.as_ref());
-    let dns = container.and_then(|container| container.dns.as_ref());
-    dns.map_or(&[][..], |dns| &dns.nameservers)
+/// The DNS settings of its spec.
+pub(crate) fn settings(task: &Task) -> Option<&DnsConfig> {
+    task.spec.as_ref()?.container.as_ref()?.dns.as_ref()
+}
+
+/// Parses the servers of `--dns`. Compose files often name this server itself among them.
+pub(crate) fn addresses(servers: &[String]) -> Vec<SocketAddr> {
+    let servers = servers.iter().filter_map(|server| server.parse().ok());
+    let servers = servers.filter(|server| *server != ADDRESS);
+    servers
+        .map(|server: IpAddr| SocketAddr::new(server, PORT))
+        .take(upstream::SERVERS_MAX)
+        .collect()
 }
 
 impl Resolver {
     pub(crate) fn new(
         networks: Vec<u32>,
         names: watch::Receiver<Names>,
-        servers: &[String],
+        forwarder: Forwarder,
     ) -> Self {
-        let servers = servers.iter().filter_map(|server| server.parse().ok());
-        let servers = servers.map(|server: IpAddr| SocketAddr::new(server, PORT)).collect();
-        let networks = Mutex::new(networks.into());
-        Self {
-            networks,
-            stack: String::new(),
-            names,
-            servers,
-            waiting: Semaphore::new(WAITING_MAX),
-            is_routed: false,
-        }
+        let (networks, waiting) = (Mutex::new(networks.into()), Semaphore::new(WAITING_MAX));
+        Self { networks, stack: String::new(), names, forwarder, waiting, is_routed: false }
     }
 
     /// The same for a task of this stack, whose own names come first.
@@ -122,31 +127,52 @@ impl Resolver {
             [query] => Ok(query.original()),
             _ => Err(ResponseCode::FormErr),
         };
-        let found = query.map(|query| self.known(query));
-        let (covered, outside) = {
-            let (names, networks) = (self.names.borrow(), self.networks());
-            // Without networks there are only external names.
-            let has_outside = self.is_routed || networks.is_empty() || names.has_egress(&networks);
-            (names.covers(&networks), has_outside)
-        };
-        let turn =
-            self.waiting.try_acquire().and_then(|own| Ok((own, WAITING_HERE.try_acquire()?)));
-        answer.metadata.response_code = match (found, turn) {
-            (Err(code), _) => code,
-            (Ok(Some((answers, additionals))), _) => {
+        answer.metadata.response_code = match query.map(|query| (query, self.known(query))) {
+            Err(code) => code,
+            Ok((query, Some((answers, additionals)))) => {
+                if answers.is_empty() {
+                    self.forwarder.expect_search(query, ResponseCode::NoError);
+                }
                 (answer.answers, answer.additionals) = (answers, additionals);
                 ResponseCode::NoError
             }
-            // A daemon that just came back knows nobody yet. "No such name" would be believed.
-            _ if !covered => ResponseCode::ServFail,
-            _ if !outside => ResponseCode::NXDomain,
-            (_, Err(_)) => ResponseCode::ServFail,
-            (_, Ok(_waits)) => match forward::ask_each(&self.servers, request).await {
-                Some(reply) => return reply,
-                None => ResponseCode::ServFail,
+            Ok((query, None)) => match self.forward(Question::new(request, query.clone())).await {
+                Ok(mut response) => {
+                    response.metadata.id = request.metadata.id;
+                    return response;
+                }
+                Err(code) => code,
             },
         };
         answer
+    }
+
+    /// Resolves a name that has no address on the task's networks. An error is the code of a response
+    /// without records.
+    async fn forward(&self, question: Question) -> Result<Message, ResponseCode> {
+        let (names, networks) = (self.names.borrow().clone(), self.networks());
+        // A daemon that just came back knows nobody yet. "No such name" would be believed.
+        if !names.covers(&networks) {
+            return Err(ResponseCode::ServFail);
+        }
+        let text = question.query.name().to_ascii();
+        if names.is_service(&networks, split_port(&text).map_or(&text, |(_, service)| service)) {
+            self.forwarder.expect_search(&question.query, ResponseCode::NXDomain);
+            return Err(ResponseCode::NXDomain);
+        }
+        // Without networks there are only external names.
+        let has_egress = self.is_routed || networks.is_empty() || names.has_egress(&networks);
+        let reach = Reach { names: &names, networks: &networks, has_egress };
+        if !self.forwarder.is_open(&reach) {
+            return Err(ResponseCode::NXDomain);
+        }
+        if let Some(code) = self.forwarder.continued_search(&question.query) {
+            return Err(code);
+        }
+        let permits =
+            self.waiting.try_acquire().and_then(|own| Ok((own, WAITING_HERE.try_acquire()?)));
+        let _permits = permits.map_err(|_| ResponseCode::ServFail)?;
+        self.forwarder.resolve(question, &reach).await.ok_or(ResponseCode::ServFail)
     }
 
     /// What the task's networks know, and what goes with it; `None` for a name that they do not.
@@ -179,12 +205,7 @@ impl Resolver {
     /// gives a record for each task. A port by a name is nowhere.
     fn ports(&self, names: &Names, name: &Name) -> Option<(Vec<Record>, Vec<Record>)> {
         let text = name.to_ascii();
-        let (port, rest) = text.split_once('.')?;
-        let (protocol, service) = rest.split_once('.')?;
-        let protocol = protocol.trim_start_matches('_').to_ascii_lowercase();
-        if !["tcp", "udp"].contains(&protocol.as_str()) {
-            return None;
-        }
+        let (port, service) = split_port(&text)?;
         let mut addresses = names.lookup(&self.networks(), &self.stack, service)?;
         addresses.shuffle(&mut rand::rng());
         let port: u16 = port.trim_start_matches('_').parse().unwrap_or_default();
@@ -214,6 +235,14 @@ impl RequestHandler for Resolver {
     }
 }
 
+/// Splits the name of an SRV record into its port and what follows the protocol.
+fn split_port(name: &str) -> Option<(&str, &str)> {
+    let (port, rest) = name.split_once('.')?;
+    let (protocol, service) = rest.split_once('.')?;
+    let protocol = protocol.trim_start_matches('_');
+    ["tcp", "udp"].iter().any(|it| it.eq_ignore_ascii_case(protocol)).then_some((port, service))
+}
+
 fn record(name: Name, address: IpAddr) -> Record {
     let data = match address {
         IpAddr::V4(address) => RData::A(address.into()),
@@ -222,5 +251,7 @@ fn record(name: Name, address: IpAddr) -> Record {
     Record::from_rdata(name, TTL, data)
 }
 
+#[cfg(test)]
+mod forward_tests;
 #[cfg(test)]
 mod tests;

@@ -41,8 +41,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries where the kernel gives nothing: its reason, such as too many open files,
 /// lasts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a server that finishes goes on with its connections and forwarded questions. Three
-/// silent servers take 12 s.
+/// How long a server that finishes goes on with its connections and forwarded questions. A search
+/// through several domains can take that long.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A name server that answers until it is dropped.

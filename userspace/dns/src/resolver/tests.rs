@@ -12,8 +12,12 @@ use super::example::{FRONT, many, names, names_in};
 use super::serving::Serving;
 use super::*;
 
+pub(super) fn forwarder(servers: &[SocketAddr]) -> Forwarder {
+    Forwarder::new(servers, Vec::new(), vec![".".into()])
+}
+
 /// A name server at a loopback address of its own.
-fn serve(resolver: Resolver) -> (SocketAddr, Serving) {
+pub(super) fn serve(resolver: Resolver) -> (SocketAddr, Serving) {
     // A free UDP port may be in use for TCP, by any connection of another test.
     let bind_both = |_| {
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -24,15 +28,20 @@ fn serve(resolver: Resolver) -> (SocketAddr, Serving) {
     (address, Serving::start(resolver.into(), udp, tcp).unwrap())
 }
 
-async fn query(server: SocketAddr, name: &str, of: RecordType, protocol: Protocol) -> Message {
+pub(super) async fn query(
+    server: SocketAddr,
+    name: &str,
+    of: RecordType,
+    protocol: Protocol,
+) -> Message {
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
     question.add_query(Query::query(Name::from_ascii(name).unwrap(), of));
     let request = wire::decode(&question.to_vec().unwrap(), protocol).unwrap();
-    forward::ask(server, &request).await.unwrap()
+    exchange::from_host(server, &Question::new(&request, question.queries.remove(0))).await.unwrap()
 }
 
-fn data(message: &Message) -> Vec<String> {
+pub(super) fn data(message: &Message) -> Vec<String> {
     let mut data: Vec<_> = message.answers.iter().map(|record| record.data.to_string()).collect();
     data.sort_unstable();
     data
@@ -40,10 +49,9 @@ fn data(message: &Message) -> Vec<String> {
 
 #[tokio::test]
 async fn names_of_the_networks_are_answered_here_and_others_elsewhere() {
-    let outside = Resolver::new(vec![FRONT], names("outside", true), &[]);
+    let outside = Resolver::new(vec![FRONT], names("outside", true), Forwarder::default());
     let (upstream, _up) = serve(outside);
-    let mut resolver = Resolver::new(vec![FRONT], names("web", false), &[]);
-    resolver.servers = vec![upstream];
+    let resolver = Resolver::new(vec![FRONT], names("web", false), forwarder(&[upstream]));
     let (server, _serving) = serve(resolver);
     for protocol in [Protocol::Udp, Protocol::Tcp] {
         let ask = |name, of| query(server, name, of, protocol);
@@ -63,7 +71,7 @@ async fn names_of_the_networks_are_answered_here_and_others_elsewhere() {
 async fn on_a_network_with_ipv6_both_kinds_of_addresses_are_answered_and_looked_back() {
     let subnet6 = "fd00:1::/64".to_owned();
     let names = names_in("web", RouteNetwork { subnet6, ..RouteNetwork::default() });
-    let (server, _serving) = serve(Resolver::new(vec![FRONT], names, &[]));
+    let (server, _serving) = serve(Resolver::new(vec![FRONT], names, Forwarder::default()));
     let ask = |name, of| query(server, name, of, Protocol::Udp);
     assert_eq!(data(&ask("web.", RecordType::A).await), ["10.1.0.9"]);
     assert_eq!(data(&ask("web.", RecordType::AAAA).await), ["fd00:1::a01:9"]);
@@ -76,7 +84,8 @@ async fn on_a_network_with_ipv6_both_kinds_of_addresses_are_answered_and_looked_
 
 #[tokio::test]
 async fn a_port_of_a_service_is_found_and_mail_is_nobodys() {
-    let (server, _serving) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
+    let (server, _serving) =
+        serve(Resolver::new(vec![FRONT], names("web", true), Forwarder::default()));
     let ask = |name, of| query(server, name, of, Protocol::Udp);
     for name in ["_80._tcp.web.", "80.tcp.web.front."] {
         let found = ask(name, RecordType::SRV).await;
@@ -97,7 +106,7 @@ async fn a_port_of_a_service_is_found_and_mail_is_nobodys() {
 #[tokio::test]
 async fn before_it_knows_its_networks_it_says_no_name_is_wrong() {
     let nobody = watch::channel(Names::default()).1;
-    let (server, _serving) = serve(Resolver::new(vec![FRONT], nobody, &[]));
+    let (server, _serving) = serve(Resolver::new(vec![FRONT], nobody, Forwarder::default()));
     let answer = query(server, "web.", RecordType::A, Protocol::Udp).await;
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
 }
@@ -105,12 +114,12 @@ async fn before_it_knows_its_networks_it_says_no_name_is_wrong() {
 #[tokio::test]
 async fn a_server_that_refuses_or_is_not_there_is_passed_over() {
     let gone = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut refusing = Resolver::new(vec![FRONT], names("web", false), &[]);
-    refusing.servers = vec![gone];
+    let refusing = Resolver::new(vec![FRONT], names("web", false), forwarder(&[gone]));
     let (refusing, _first) = serve(refusing);
-    let (knowing, _second) = serve(Resolver::new(vec![FRONT], names("outside", true), &[]));
-    let mut resolver = Resolver::new(vec![FRONT], names("web", false), &[]);
-    resolver.servers = vec![gone, refusing, knowing];
+    let (knowing, _second) =
+        serve(Resolver::new(vec![FRONT], names("outside", true), Forwarder::default()));
+    let resolver =
+        Resolver::new(vec![FRONT], names("web", false), forwarder(&[gone, refusing, knowing]));
     let (server, _third) = serve(resolver);
     let found = query(server, "outside.", RecordType::A, Protocol::Udp).await;
     assert_eq!(data(&found), ["10.1.0.9"]);
@@ -118,7 +127,7 @@ async fn a_server_that_refuses_or_is_not_there_is_passed_over() {
 
 /// The code of the answer to these bytes, if there is any.
 async fn code(asked: &[u8]) -> Option<ResponseCode> {
-    let resolver = Resolver::new(vec![FRONT], names("web", true), &[]);
+    let resolver = Resolver::new(vec![FRONT], names("web", true), Forwarder::default());
     let answer = resolver.respond(asked, Protocol::Udp).await?;
     assert_eq!(answer[..2], asked[..2], "the answer names its question");
     Some(Message::from_vec(&answer).unwrap().metadata.response_code)
@@ -159,7 +168,8 @@ async fn what_is_no_question_is_refused_and_an_answer_is_not_answered() {
 
 #[tokio::test]
 async fn an_answer_too_long_for_a_datagram_says_so_and_comes_whole_over_tcp() {
-    let (server, _serving) = serve(Resolver::new(vec![FRONT], many("web", 100), &[]));
+    let (server, _serving) =
+        serve(Resolver::new(vec![FRONT], many("web", 100), Forwarder::default()));
     let short = query(server, "tasks.web.", RecordType::A, Protocol::Udp).await;
     assert!(short.metadata.truncation && short.answers.len() < 100);
     let whole = query(server, "tasks.web.", RecordType::A, Protocol::Tcp).await;
@@ -169,8 +179,8 @@ async fn an_answer_too_long_for_a_datagram_says_so_and_comes_whole_over_tcp() {
 #[tokio::test]
 async fn a_flood_of_questions_for_others_fails_at_once_and_holds_up_no_other() {
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut flooded = Resolver::new(vec![FRONT], names("web", false), &[]);
-    flooded.servers = vec![silent.local_addr().unwrap()];
+    let flooded =
+        Resolver::new(vec![FRONT], names("web", false), forwarder(&[silent.local_addr().unwrap()]));
     let question = |name: &str| {
         let mut question = Message::query();
         question.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
@@ -192,7 +202,8 @@ async fn a_flood_of_questions_for_others_fails_at_once_and_holds_up_no_other() {
 
 #[tokio::test]
 async fn connections_beyond_the_limit_wait_for_others_to_end() {
-    let (server, _serving) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
+    let (server, _serving) =
+        serve(Resolver::new(vec![FRONT], names("web", true), Forwarder::default()));
     let mut idle = Vec::new();
     for _ in 0..serving::CONNECTIONS_MAX {
         idle.push(net::TcpStream::connect(server).await.unwrap());
@@ -242,7 +253,8 @@ async fn a_query_beyond_the_limits_is_refused_and_the_next_one_is_answered() {
         (with([1, 1, QUERY_RECORDS_MAX - 1], 512), FormErr),
         (with([1, 1, QUERY_RECORDS_MAX - 2], QUERY_MAX), NoError),
     ];
-    let (server, _serving) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
+    let (server, _serving) =
+        serve(Resolver::new(vec![FRONT], names("web", true), Forwarder::default()));
     let mut stream = net::TcpStream::connect(server).await.unwrap();
     let socket = net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for (number, (asked, expected)) in cases.into_iter().enumerate() {
@@ -262,8 +274,8 @@ async fn a_query_beyond_the_limits_is_refused_and_the_next_one_is_answered() {
 async fn a_slow_name_holds_up_no_other_on_its_connection() {
     // It takes questions and never answers.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut resolver = Resolver::new(vec![FRONT], names("web", false), &[]);
-    resolver.servers = vec![silent.local_addr().unwrap()];
+    let resolver =
+        Resolver::new(vec![FRONT], names("web", false), forwarder(&[silent.local_addr().unwrap()]));
     let (server, _serving) = serve(resolver);
     let mut stream = net::TcpStream::connect(server).await.unwrap();
     for (id, name) in [(1, "elsewhere.example."), (2, "web.")] {
@@ -294,7 +306,8 @@ async fn an_answer_to_another_question_is_passed_over() {
 
 #[tokio::test]
 async fn a_server_that_finishes_closes_a_connection_that_its_client_keeps_open() {
-    let (server, running) = serve(Resolver::new(vec![FRONT], names("web", true), &[]));
+    let (server, running) =
+        serve(Resolver::new(vec![FRONT], names("web", true), Forwarder::default()));
     let mut stream = net::TcpStream::connect(server).await.unwrap();
     wire::write(&mut stream, &question(1, "web.").to_vec().unwrap()).await.unwrap();
     wire::read(&mut stream, usize::MAX).await.unwrap();
@@ -310,8 +323,11 @@ async fn a_server_that_finishes_closes_a_connection_that_its_client_keeps_open()
 #[tokio::test]
 async fn a_server_that_finishes_answers_what_it_has_forwarded() {
     let upstream = net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let mut resolver = Resolver::new(vec![FRONT], names("web", false), &[]);
-    resolver.servers = vec![upstream.local_addr().unwrap()];
+    let resolver = Resolver::new(
+        vec![FRONT],
+        names("web", false),
+        forwarder(&[upstream.local_addr().unwrap()]),
+    );
     let (server, serving) = serve(resolver);
     let asking = tokio::spawn(query(server, "outside.", RecordType::A, Protocol::Udp));
     let mut asked = [0; 512];

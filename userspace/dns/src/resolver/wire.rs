@@ -28,7 +28,7 @@ pub(super) const QUERY_MAX: usize = 1_232;
 /// SOA record for a zone transfer.
 pub(super) const QUERY_RECORDS_MAX: usize = 4;
 /// The most that one datagram carries by IPv4, in bytes.
-const DATAGRAM_MAX: u16 = 65_507;
+pub(super) const DATAGRAM_MAX: u16 = 65_507;
 /// Bytes of a query after its labels: the root, the type and the class.
 const QUERY_TAIL: usize = 5;
 

@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 34] = [
+const LOOPS: [&str; 35] = [
     "address",
     "announcer",
     "attached-containers",
@@ -24,6 +24,7 @@ const LOOPS: [&str; 34] = [
     "floating-ips",
     "flow-sweep",
     "host-checks",
+    "host-dns",
     "images",
     "keeper",
     "kernel",

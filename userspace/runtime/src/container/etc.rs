@@ -11,10 +11,11 @@ use shoal_dns::resolver;
 
 use super::host_gateway;
 use super::is_on_host;
+pub(crate) use crate::host_servers::RESOLV_CONF;
+use crate::host_servers::Reach;
 
 pub(crate) const HOSTS: &str = "hosts";
 pub(crate) const HOSTNAME: &str = "hostname";
-pub(crate) const RESOLV_CONF: &str = "resolv.conf";
 
 /// Docker's first lines.
 const LOCALHOST: &str = "127.0.0.1\tlocalhost\n\
@@ -45,14 +46,17 @@ pub(crate) fn write(
     let dns = container.dns.clone().unwrap_or_default();
     let text = if has_names(task) {
         resolv_conf(&through_resolver(dns, HostDns::read()))
-    } else if is_on_host(task) {
-        // A server on the host's loopback answers there, too.
-        resolv_conf(&as_host(dns, HostDns::read()))
-    } else if resolver::is_needed(task) {
+    } else if !is_on_host(task) && resolver::is_needed(task) {
         let nameservers = vec![resolver::ADDRESS.to_string()];
         resolv_conf(&as_host(DnsConfig { nameservers, ..dns }, HostDns::read()))
     } else {
-        resolv_conf(&as_host(dns, HostDns::read_for_tasks()))
+        let reach = if is_on_host(task) { Reach::All } else { Reach::Routed };
+        let follows_host = dns.nameservers.is_empty();
+        let text = resolv_conf(&as_host(dns, reach.read()));
+        if follows_host {
+            fs::write(reach.copy_in(dir), &text)?;
+        }
+        text
     };
     fs::write(dir.join(RESOLV_CONF), text)
 }
@@ -100,8 +104,10 @@ fn hosts(begin: String, task: &Task, container: &ContainerSpec, hostname: &str) 
     }
     // Programs advertise these addresses, and no task reaches another on the ingress network.
     let reached = task.attachments.iter().filter(|it| it.vni != 0 || !has_names(task));
-    let own = reached.flat_map(|it| [&it.address, &it.address6]);
-    for address in own.filter(|address| !address.is_empty()) {
+    // Only an overlay has IPv6 because the user asked for it. A server that binds its hostname would
+    // take that address, and refuse IPv4 clients.
+    let own = reached.flat_map(|it| [Some(&it.address), (it.vni != 0).then_some(&it.address6)]);
+    for address in own.flatten().filter(|address| !address.is_empty()) {
         let address = address.split('/').next().unwrap_or_default();
         writeln!(text, "{address}\t{hostname}").expect("a string takes all");
     }
@@ -143,10 +149,11 @@ mod tests {
         let container = ContainerSpec { hosts: hosts_lines, ..ContainerSpec::default() };
         let text = hosts(LOCALHOST.to_owned(), &task, &container, "web-1");
         assert!(text.starts_with("127.0.0.1\tlocalhost\n::1\tlocalhost "));
-        assert!(
-            text.ends_with("\n192.0.2.7\tdb db.local\n10.0.0.5\tweb-1\nfd00::a00:5\tweb-1\n"),
-            "{text}"
-        );
+        assert!(text.ends_with("\n192.0.2.7\tdb db.local\n10.0.0.5\tweb-1\n"), "{text}");
+        let mut on_overlay = task;
+        on_overlay.attachments[0].vni = 4096;
+        let text = hosts(String::new(), &on_overlay, &ContainerSpec::default(), "web-1");
+        assert_eq!(text, "10.0.0.5\tweb-1\nfd00::a00:5\tweb-1\n");
     }
 
     #[test]

@@ -79,7 +79,9 @@ pub(super) fn body(
     let (mut implied, implied_socket) = api_socket::implied(task, &container);
     // An engine cannot create a mount point in a read-only directory.
     implied.retain(|it| it.r#type() != Kind::Bind || Path::new(&it.source).exists());
-    let named = mounts.iter().map(|it| (it, Socket::named(&container)));
+    let (mounts, tmpfs): (Vec<_>, Vec<_>) =
+        mounts.iter().partition(|it| it.tmpfs_options().is_empty());
+    let named = mounts.into_iter().map(|it| (it, Socket::named(&container)));
     let mounts = named.chain(implied.iter().map(|it| (it, implied_socket)));
     let mounts = mounts.map(|(it, socket)| mount(it, socket, &options.state_dir, api));
     let mut mounts = mounts.collect::<Result<Vec<_>, _>>()?;
@@ -94,6 +96,7 @@ pub(super) fn body(
     let host = HostConfig {
         network_mode: Some(if on_host { "host" } else { "none" }.into()),
         mounts: Some(mounts),
+        tmpfs: (!tmpfs.is_empty()).then(|| tmpfs.into_iter().map(tmpfs_entry).collect()),
         readonly_rootfs: Some(*read_only),
         init: *init,
         group_add: some(groups),
@@ -280,6 +283,16 @@ pub(super) fn mount(
         }
     }
     Ok(told)
+}
+
+/// Returns the path and the options of a tmpfs. An engine accepts an owner only in this form.
+fn tmpfs_entry(mount: &shoal_api::Mount) -> (String, String) {
+    let mut options = mount.tmpfs_options();
+    options.push(format!("mode={:o}", mount.tmpfs_bits()));
+    options
+        .extend((mount.tmpfs_size_bytes > 0).then(|| format!("size={}", mount.tmpfs_size_bytes)));
+    options.extend(mount.read_only.then(|| "ro".to_owned()));
+    (mount.target.clone(), options.join(","))
 }
 
 fn propagation(propagation: BindPropagation) -> Propagation {

@@ -44,8 +44,9 @@ pub(super) fn all(
                 (Source::Volume { path, subpath, copy, recursive }, read_only)
             }
             (None, MountType::Tmpfs) => {
-                let size_bytes = mount.tmpfs_size_bytes;
-                (Source::Tmpfs { size_bytes, mode: mount.tmpfs_bits() }, false)
+                let (size_bytes, mode) = (mount.tmpfs_size_bytes, mount.tmpfs_bits());
+                let (exec, owner) = (mount.tmpfs_exec, (mount.tmpfs_uid, mount.tmpfs_gid));
+                (Source::Tmpfs { size_bytes, mode, exec, owner }, false)
             }
             (None, _) => {
                 mounts.extend(bind(mount, socket, state_dir)?);

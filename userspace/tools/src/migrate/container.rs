@@ -123,8 +123,15 @@ fn mount(mut it: Fields<'_>, sections: &mut Sections<'_>) -> Option<Value> {
         "tmpfs": compact(json!({
             "size": it.take("TmpfsOptions.SizeBytes"),
             "mode": it.convert("TmpfsOptions.Mode", octal),
+            "options": it.convert("TmpfsOptions.Options", tmpfs_options),
         })),
     })))
+}
+
+/// Converts `[["exec"], ["uid", "9"]]` to `["exec", "uid=9"]`.
+fn tmpfs_options(options: &Value) -> Option<Vec<String>> {
+    let options: Vec<Vec<String>> = serde_json::from_value(options.clone()).ok()?;
+    Some(options.iter().map(|words| words.join("=")).collect())
 }
 
 /// A reference to a `Secret` or a `Config`. One for the runtime has no file, and is left.
