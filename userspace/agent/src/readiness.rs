@@ -165,8 +165,9 @@ pub fn listeners(pid: u32, protocol: Protocol) -> BTreeSet<(IpAddr, u32)> {
     found.filter(|(address, _)| *address != IpAddr::from(NAME_SERVER)).collect()
 }
 
-/// Whether the task has a server, but only on Unix sockets or on loopback. The images of PostgreSQL,
-/// MariaDB and MongoDB run such a server for their init scripts, and it passes their usual checks.
+/// Whether the task has a server, but only on Unix sockets or on loopback. The images of
+/// PostgreSQL, MariaDB and MongoDB run such a server for their init scripts, and it passes their
+/// usual checks.
 pub(crate) fn listens_only_locally(pid: u32) -> bool {
     // The fourth column has the flags, of which only a listener has `__SO_ACCEPTCON`.
     let is_listener = |line: &str| line.split_whitespace().nth(3) == Some("00010000");

@@ -226,7 +226,8 @@ fn filter_of(abi: &Abi, capabilities: u64) -> Vec<sock_filter> {
     program
 }
 
-/// Gives the first verdict if the first argument matches one of the values, and otherwise the second.
+/// Gives the first verdict if the first argument matches one of the values, and otherwise the
+/// second.
 fn by_argument(comparison: u32, values: &[u32], [matched, other]: [u32; 2]) -> Vec<sock_filter> {
     let tests = values.iter().flat_map(|it| [skip_unless(comparison, *it, 1), end(matched)]);
     [load(ARGUMENT)].into_iter().chain(tests).chain([end(other)]).collect()

@@ -114,8 +114,8 @@ impl Forwarder {
         Some(plain)
     }
 
-    /// Whether the name has an address of either family, which ends a search. Clients ask for the two
-    /// families separately, and must get both from the same domain.
+    /// Whether the name has an address of either family, which ends a search. Clients ask for the
+    /// two families separately, and must get both from the same domain.
     async fn names_a_host(
         &self,
         question: &Question,

@@ -147,8 +147,8 @@ impl Resolver {
         answer
     }
 
-    /// Resolves a name that has no address on the task's networks. An error is the code of a response
-    /// without records.
+    /// Resolves a name that has no address on the task's networks. An error is the code of a
+    /// response without records.
     async fn forward(&self, question: Question) -> Result<Message, ResponseCode> {
         let (names, networks) = (self.names.borrow().clone(), self.networks());
         // A daemon that just came back knows nobody yet. "No such name" would be believed.

@@ -1,7 +1,8 @@
 //! Asks a `--dns` server that only its task can reach: on an overlay network, or on its loopback.
 //!
 //! The name server may not enter the task's network namespace. So the daemon opens one UDP and one
-//! TCP socket there. All datagrams share the first, and the second is connected anew for each query.
+//! TCP socket there. All datagrams share the first, and the second is connected anew for each
+//! query.
 
 use std::io;
 use std::net::SocketAddr;

@@ -6,19 +6,16 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hickory_proto::op::Metadata;
-use hickory_proto::op::{Edns, Header, HeaderCounts, Message, MessageType, OpCode, ResponseCode};
+use hickory_proto::op::{Edns, Header, HeaderCounts, Message, ResponseCode};
 use hickory_proto::rr::Record;
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder, BinEncoder};
 use hickory_server::net::NetError;
-use hickory_server::net::runtime::TokioTime;
 use hickory_server::net::xfer::Protocol;
-use hickory_server::server::{Request, RequestHandler as _, ResponseHandler, ResponseInfo};
+use hickory_server::server::{Request, ResponseHandler, ResponseInfo};
 use hickory_server::zone_handler::{MessageResponse, MessageResponseBuilder};
 use parking_lot::Mutex;
 use shoal_routing::NAME_SERVER;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-
-use super::state::Resolver;
 
 /// Where a task finds it.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::from_octets(NAME_SERVER);
@@ -39,32 +36,6 @@ const QUERY_TAIL: usize = 5;
 pub(super) struct Encoded {
     size_max: u16,
     bytes: Arc<Mutex<Option<Vec<u8>>>>,
-}
-
-impl Resolver {
-    /// The answer to what a task sent, as bytes. There is none to an answer, which would only cause
-    /// another one, nor to what is too short to say what it is.
-    pub(crate) async fn respond(&self, asked: &[u8], by: Protocol) -> Option<Vec<u8>> {
-        let Header { metadata, .. } = Header::read(&mut BinDecoder::new(asked)).ok()?;
-        if metadata.message_type == MessageType::Response {
-            return None;
-        }
-        let refuse = |code| {
-            let mut answer = answer_to(&metadata);
-            answer.metadata.response_code = code;
-            answer.to_vec().ok()
-        };
-        let Some(request) = decode(asked, by) else {
-            let is_query = metadata.op_code == OpCode::Query;
-            return refuse(if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp });
-        };
-        let response = Encoded::new(match by {
-            Protocol::Udp => request.max_payload().min(DATAGRAM_MAX),
-            _ => u16::MAX,
-        });
-        self.handle_request::<_, TokioTime>(&request, response.clone()).await;
-        response.take().or_else(|| refuse(ResponseCode::ServFail))
-    }
 }
 
 /// `None` for what cannot be read, or exceeds a limit.

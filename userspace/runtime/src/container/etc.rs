@@ -104,8 +104,8 @@ fn hosts(begin: String, task: &Task, container: &ContainerSpec, hostname: &str) 
     }
     // Programs advertise these addresses, and no task reaches another on the ingress network.
     let reached = task.attachments.iter().filter(|it| it.vni != 0 || !has_names(task));
-    // Only an overlay has IPv6 because the user asked for it. A server that binds its hostname would
-    // take that address, and refuse IPv4 clients.
+    // Only an overlay has IPv6 because the user asked for it. A server that binds its hostname
+    // would take that address, and refuse IPv4 clients.
     let own = reached.flat_map(|it| [Some(&it.address), (it.vni != 0).then_some(&it.address6)]);
     for address in own.flatten().filter(|address| !address.is_empty()) {
         let address = address.split('/').next().unwrap_or_default();
