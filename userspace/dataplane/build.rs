@@ -14,7 +14,9 @@ fn main() {
     let here = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
     let out = env::var_os("OUT_DIR").expect("cargo sets it");
     let mut digest = DefaultHasher::new();
-    for (name, is_large) in [("shoal.o", true), ("traced.o", true), ("root.o", false)] {
+    for (name, is_large) in
+        [("shoal.o", true), ("traced.o", true), ("root.o", false), ("steer.o", false)]
+    {
         let object = Path::new(&here).join("../../ebpf/objects").join(name);
         println!("cargo::rerun-if-changed={}", object.display());
         match fs::read(&object) {

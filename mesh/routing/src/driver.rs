@@ -115,6 +115,11 @@ pub type IpsecPeers = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 /// Gives the current status of the tunnel bypass, from any thread.
 pub type BypassReader = Arc<dyn Fn() -> BypassStatus + Send + Sync>;
 
+/// Gives the TCP connections that arrive on a task's interface with this number, and that find no
+/// listener there, to the listener for the same port at another of the task's addresses. It takes
+/// the task's network namespace, and blocks for some milliseconds.
+pub type Steer = Arc<dyn Fn(BorrowedFd<'_>, u8, Ipv4Addr) -> Result<(), DriverError> + Send + Sync>;
+
 /// The parts of a data plane that other threads use. Each is `None` if the data plane lacks it.
 #[derive(Clone, Default)]
 pub struct DataplaneHandles {
@@ -130,6 +135,8 @@ pub struct DataplaneHandles {
     pub wireguard: Option<Arc<dyn Wireguard>>,
     /// Reads the state of the tunnel bypass.
     pub bypass: Option<BypassReader>,
+    /// Leads published ports to a server that listens only on its hostname.
+    pub steer: Option<Steer>,
 }
 
 /// Why a driver failed. The message names the map, interface or link, and all causes.

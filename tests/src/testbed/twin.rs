@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use shoal_datapath::abi::{Address, Flow, FlowKey, FragmentKey, SnatEntry, SnatFlow, SnatKey};
+use shoal_datapath::abi::{
+    Address, Flow, FlowKey, FragmentKey, Mark, SnatEntry, SnatFlow, SnatKey,
+};
 use shoal_datapath::wire::ip::mapped;
-use shoal_datapath::{PortProbe, hash};
+use shoal_datapath::{PortProbe, SpareProbe, hash};
 
 use super::packet::checksum;
-use super::world::{Slots, VXLAN_PORT, beside};
+use super::world::{PRIVILEGED_PORTS, Slots, VXLAN_PORT, beside};
 use super::{Case, Hook};
 
 /// Longer packets are about the path's MTU, which 20 bytes more may not fit.
@@ -72,9 +74,12 @@ pub fn of(case: &Case) -> Option<Case> {
     };
     twin.world.snat = case.world.snat.iter().map(snat).collect();
     expected.snat = case.expected.snat.iter().map(snat).collect();
-    let given = |(flow, port): (&SnatFlow, &u16)| {
-        (SnatFlow { remote: address(&flow.remote), ..*flow }, *port)
+    let given = |(flow, given): (&SnatFlow, &u16)| {
+        (SnatFlow { remote: address(&flow.remote), ..*flow }, port(u16::from_be(*given)).to_be())
     };
+    let marked = |&(mark, at): &(Mark, u16)| (mark, if mark == Mark::Snat { port(at) } else { at });
+    twin.world.marks = case.world.marks.iter().map(marked).collect();
+    expected.marks = case.expected.marks.iter().map(marked).collect();
     twin.world.snat_ports = case.world.snat_ports.iter().map(given).collect();
     expected.snat_ports = case.expected.snat_ports.iter().map(given).collect();
     let frontends = case.world.frontends.iter();
@@ -116,7 +121,9 @@ fn source_ports(case: &Case) -> BTreeMap<u16, u16> {
     let ports = flows.iter().flat_map(|(key, flow)| {
         let by_six = SnatKey { remote: address(&key.remote), ..*key };
         let mut both = [PortProbe::of(key, flow), PortProbe::of(&by_six, flow)];
-        (0..8).map(move |_| (both[0].next(), both[1].next()))
+        let privileged = |key| SpareProbe::of(key, flow, PRIVILEGED_PORTS).next();
+        let privileged = (privileged(key), privileged(&by_six));
+        (0..8).map(move |_| (both[0].next(), both[1].next())).chain([privileged])
     });
     ports.collect()
 }

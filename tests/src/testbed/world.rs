@@ -78,6 +78,8 @@ pub const WIREGUARD: u32 = 78;
 pub const HOST_LINK: u32 = 79;
 /// The underlay's VXLAN port.
 pub const VXLAN_PORT: u16 = 4789;
+/// The first and the number of the SNAT ports for connections from a privileged port.
+pub const PRIVILEGED_PORTS: [u16; 2] = [512, 88];
 
 /// Number of the backend on node 2.
 pub const REMOTE_BACKEND: u32 = 65_547;

@@ -251,6 +251,7 @@ impl Agent {
             runtimes,
             dataplane: dataplane.clone(),
             name_server: NameServer::start(options, tasks.clone(), dataplane.names.clone()),
+            steer: handles.steer,
             peers: Some(peers.clone()),
             files,
             reporter: Reporter::default(),

@@ -104,6 +104,11 @@ fn interfaces(task: &Task) -> (Vec<u8>, u8) {
     (task.attachments.iter().map(|it| first.saturating_add(number(it))).collect(), first + 1)
 }
 
+/// Returns the number of the task's interface on the ingress network.
+pub(crate) fn ingress_interface(task: &Task) -> Option<u8> {
+    task.attachments.iter().zip(interfaces(task).0).find(|(it, _)| it.vni == 0).map(|it| it.1)
+}
+
 /// The links that a task needs, `eth0` first. On a predefined network it has all already.
 fn task_links(task: &Task) -> Result<Vec<TaskLink>, NetworkError> {
     if task.predefined_network().is_some() {

@@ -219,6 +219,7 @@ mod tests {
             runtimes: Runtimes::open(dir, <_>::default(), <_>::default(), None),
             name_server: NameServer::start(<_>::default(), dir.to_owned(), dataplane.names.clone()),
             dataplane,
+            steer: None,
             peers: None,
             files: TaskFiles::open(dir.to_owned()).unwrap(),
             reporter: <_>::default(),

@@ -15,7 +15,8 @@ use shoal_routing::driver::{DataplaneHandles, DriverError, Filter, KernelReport,
 use shoal_routing::{DataplaneDriver, Detachment, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
-use crate::attach::xdp_judge;
+use crate::attach::clsact::clsact_handle;
+use crate::attach::{steer, xdp_judge};
 use crate::bpf::traced::Loading;
 use crate::bpf::{kernel_release, sys};
 use crate::error::{Error, LoadError, chain};
@@ -161,6 +162,7 @@ impl DataplaneDriver for Dataplane {
             // The next comparison with the plan reports a map that cannot be written.
             let _ = settings.change(|it| (it.routes_digest, it.managed_at) = (digest, now));
         };
+        let handle = clsact_handle(&self.options);
         DataplaneHandles {
             probe_responses: Some(self.tables.probe_responses()),
             watchdog: Some(Arc::new(watchdog)),
@@ -168,6 +170,9 @@ impl DataplaneDriver for Dataplane {
             meter: Some(self.meter.clone()),
             wireguard: Some(self.wireguard.handle()),
             bypass: Some(self.bypass.reader()),
+            steer: Some(Arc::new(move |netns, interface, listener| {
+                Ok(steer::attach(netns, interface, listener, handle)?)
+            })),
         }
     }
 

@@ -17,6 +17,12 @@ pub enum LoadError {
         /// The capability that is missing.
         missing: &'static str,
     },
+    /// Capabilities in a user namespace do not allow loading BPF programs.
+    #[error(
+        "this host is an unprivileged container, which may not load BPF programs: run Shoal on a \
+         virtual machine or on the container's host"
+    )]
+    UserNamespace,
     /// There is no bpffs where pins should be, and none could be mounted.
     #[error("{}: not a bpffs, and none can be mounted there: {cause}", dir.display())]
     Bpffs {
@@ -26,8 +32,10 @@ pub enum LoadError {
         cause: io::Error,
     },
     /// The kernel lacks something that we cannot do without.
-    #[error("the kernel cannot {feature}: {}; 6.1 is the minimum supported \
-             version", chain(cause.as_ref()))]
+    #[error(
+        "the kernel cannot {feature}: {}; 6.1 is the minimum supported version, so install a newer \
+         kernel if `uname -r` shows an older one", chain(cause.as_ref())
+    )]
     Feature {
         /// What it cannot do.
         feature: &'static str,

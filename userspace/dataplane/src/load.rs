@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -376,6 +377,11 @@ impl Dataplane {
 fn check_privileges() -> Result<(), LoadError> {
     // CAP_SYS_ADMIN, the older one, stands for CAP_BPF, too.
     const NEEDED: [(u64, &str); 2] = [(1 << 12, "CAP_NET_ADMIN"), (1 << 39 | 1 << 21, "CAP_BPF")];
+    // This is `PROC_USER_INIT_INO`. A kernel without user namespaces has no such file.
+    const INITIAL_USER_NAMESPACE: u64 = 0xefff_fffd;
+    if std::fs::metadata("/proc/self/ns/user").is_ok_and(|it| it.ino() != INITIAL_USER_NAMESPACE) {
+        return Err(LoadError::UserNamespace);
+    }
     let status = std::fs::read_to_string("/proc/self/status")
         .map_err(Error::io("read /proc/self/status"))?;
     let held = status

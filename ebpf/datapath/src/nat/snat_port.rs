@@ -8,6 +8,8 @@
 //! A flow that finds all five taken searches the node's *spare* ports, and a datagram from a
 //! published port keeps that one. `SNAT_PORTS` remembers what these flows got.
 //!
+//! NFS servers admit only privileged source ports, so a connection from one tries those first.
+//!
 //! A port passes to another task only when no response can be due to its last holder.
 //!
 //! Source: RFC 5382 and RFC 4787, for how long a silent flow keeps its port.
@@ -54,6 +56,10 @@ pub(crate) const SHORTAGE_UNANSWERED_IDLE: u32 = 2;
 pub(crate) const RESPONSE_DUE: u32 = 30;
 /// How many ports the candidates are taken from.
 pub(crate) const PORTS: u16 = u16::MAX - SNAT_PORT_MIN + 1;
+
+/// The first and the number of the ports for connections from 512 to 1023. The host's own RPC
+/// clients take theirs from 600 on.
+const PRIVILEGED: [u16; 2] = [512, 88];
 
 /// Rank of a port that may not be taken.
 pub(crate) const TAKEN: u32 = 0;
@@ -169,7 +175,7 @@ pub fn find_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry, is_
     if !is_open {
         return 0;
     }
-    let spare = spare_ports(tables);
+    let spare = spare_ports(key, entry, tables);
     let mut probe = SpareProbe::of(key, entry, spare);
     for _ in 0..SPARE_TRIES {
         asked.port = probe.next().to_be();
@@ -182,8 +188,15 @@ pub fn find_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry, is_
 
 /// The first and the number of a flow's spare ports.
 #[inline(always)]
-fn spare_ports<T: NatTables>(tables: &T) -> [u16; 2] {
-    tables.config().map_or([0; 2], |config| config.spare_ports)
+fn spare_ports<T: NatTables>(key: &SnatKey, entry: &SnatEntry, tables: &T) -> [u16; 2] {
+    let usual = tables.config().map_or([0; 2], |config| config.spare_ports);
+    if is_privileged(key, entry) { PRIVILEGED } else { usual }
+}
+
+/// Whether a flow is a connection from a port that clients bind to prove that they are root.
+#[inline(always)]
+const fn is_privileged(key: &SnatKey, entry: &SnatEntry) -> bool {
+    key.protocol == TCP as u32 && u16::from_be(entry.task().1) >> 9 == 1
 }
 
 /// A port for a flow that has none, network order; 0 where there is none. Key and entry as above.
@@ -216,11 +229,17 @@ pub fn allocate_port<T: NatTables>(tables: &T, key: &SnatKey, entry: &SnatEntry)
         asked.port = probe.next().to_be();
         best = tables.better_port(&asked, entry, best);
         if rank(best) == FREE {
-            return port(best);
+            break;
         }
     }
     let candidate = port(best);
-    let spare = spare_ports(tables);
+    if is_privileged(key, entry) {
+        // The candidate remains the choice if all privileged ports are taken.
+        best = candidate.into();
+    } else if rank(best) == FREE {
+        return candidate;
+    }
+    let spare = spare_ports(key, entry, tables);
     if spare[1] == 0 {
         return candidate;
     }

@@ -5,7 +5,7 @@ use shoal_datapath::abi::{
     SnatFlow, SnatKey, VNI_INGRESS,
 };
 use shoal_datapath::wire::protocol::{Protocol, SYN, frontend_index};
-use shoal_datapath::{Reason, Verdict};
+use shoal_datapath::{Reason, SpareProbe, Verdict};
 
 use super::super::{Case, Hook, world::*};
 use super::bound::{FLOATER, both, float};
@@ -41,7 +41,7 @@ fn answered((key, entry): Snat) -> Snat {
 }
 
 pub fn cases() -> Vec<Case> {
-    [spare(), published(), from_a_floating_ip()].concat()
+    [spare(), privileged(), published(), from_a_floating_ip()].concat()
 }
 
 fn spare() -> Vec<Case> {
@@ -125,6 +125,29 @@ fn spare() -> Vec<Case> {
             .when(|world| world.config.spare_ports = [DENIED_SPARE, 2])
             .becomes(&metric(from_node(), DENIED_SPARE + 1))
             .translates_apart(at(DENIED_SPARE + 1, statsd(0))),
+    ]
+}
+
+fn privileged() -> Vec<Case> {
+    let usual = flow(6, 777, 2_049, 0);
+    let low = at(SpareProbe::of(&usual.0, &usual.1, PRIVILEGED_PORTS).next(), usual);
+    let mount = from_leaver().tcp_with(SYN, 777, 2_049);
+    let syslog = flow(17, 514, 514, 0);
+    vec![
+        leaves("a connection from a privileged port gets such a port", &mount)
+            .becomes(&from_node().tcp_with(SYN, port(low), 2_049))
+            .translates_apart(low),
+        leaves("it finds that port without its record", &from_leaver().tcp(777, 2_049))
+            .when(move |world| world.snat.extend([low]))
+            .becomes(&from_node().tcp(port(low), 2_049))
+            .translates_apart(low),
+        leaves("it gets a usual port if the privileged ones are taken", &mount)
+            .when(|world| world.marks.extend((512..600).map(|port| (Mark::HostTcp, port))))
+            .becomes(&from_node().tcp_with(SYN, port(usual), 2_049))
+            .translates(usual),
+        leaves("a datagram from a privileged port gets a usual one", &from_leaver().udp(514, 514))
+            .becomes(&from_node().udp(port(syslog), 514))
+            .translates(syslog),
     ]
 }
 

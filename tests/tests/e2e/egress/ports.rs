@@ -144,6 +144,19 @@ fn a_host_without_spare_ports_keeps_its_own_and_tells_of_a_shortage_at_once() {
 }
 
 #[test]
+fn a_connection_from_a_privileged_port_arrives_from_one() {
+    needs_root!();
+    let cluster = Cluster::up_with("op", 1, 1);
+    let task = cluster.shells("nfs", &[]).remove(0);
+    let (listener, server) = (listen(&cluster, CLIENT), (cluster.lab.addr(CLIENT), PORT).into());
+    for (own, expected) in [(665, 512..600), (1_023, 512..600), (1_024, 61_000..65_536)] {
+        let _open = cluster.must(task.inside(|| connect_from(own, server)));
+        let port = u32::from(listener.accept().unwrap().1.port());
+        assert!(expected.contains(&port), "{own} became {port}");
+    }
+}
+
+#[test]
 fn a_task_that_sends_first_leaves_from_its_published_port_and_gets_the_response() {
     needs_root!();
     let cluster = Cluster::up_with("oe", 1, 1);

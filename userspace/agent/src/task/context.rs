@@ -5,6 +5,7 @@ use std::sync::Arc;
 use shoal_api::template::{NodeFacts, TemplateError};
 use shoal_api::{Task, TaskStatus};
 use shoal_dns::name_server::{NameServer, Registration};
+use shoal_routing::driver::Steer;
 use shoal_routing::encryption::TaskPaths;
 use shoal_runtime::host::Runtimes;
 use shoal_runtime::observations::Observations;
@@ -32,6 +33,7 @@ pub(crate) struct TaskContext {
     pub(crate) runtimes: Runtimes,
     pub(crate) dataplane: DataplaneClient,
     pub(crate) name_server: NameServer,
+    pub(crate) steer: Option<Steer>,
     /// Without them, no task is ejected.
     pub(crate) peers: Option<Peers>,
     pub(crate) files: TaskFiles,

@@ -1,8 +1,10 @@
 //! When a task gets its networks. [`crate::network`] decides which interfaces those are.
 
+use std::convert::Infallible;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, OptionFuture};
 use shoal_api::Predefined;
 use shoal_dns::name_server::Registration;
 use shoal_dns::resolver;
@@ -15,6 +17,7 @@ use super::waiting::{RETRY, retry};
 use crate::dataplane::DataplaneError;
 use crate::handshakes;
 use crate::network::{self, NetworkError};
+use crate::traffic::Steering;
 
 /// The attempts to attach a new task, before it is rejected.
 const ATTACH_TRIES: u32 = 4;
@@ -47,6 +50,22 @@ impl TaskLoop {
             }
             sleep(backoff.next_delay()).await;
         }
+    }
+
+    /// Leads the published ports to where the task's server listens now. The returned future does
+    /// the same for a server that listens later, and never ends.
+    pub(super) async fn steer(&mut self) -> BoxFuture<'static, Infallible> {
+        let mut later = None;
+        if let Some(mut steering) = Steering::new(&self.task, self.context.steer.as_ref())
+            && let Ok(netns) = self.controller.netns().await
+            && !steering.look(&netns).await
+        {
+            later = Some(steering.run(netns));
+        }
+        Box::pin(async move {
+            OptionFuture::from(later).await;
+            std::future::pending().await
+        })
     }
 
     /// Attaches a running task again, however long that takes. Registers it with the name server,

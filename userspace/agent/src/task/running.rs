@@ -95,6 +95,8 @@ impl TaskLoop {
     ) -> End {
         let findings =
             Findings { opened: self.context.files.opened_ports(&self.task.id), ..findings };
+        // The report brings the first clients.
+        let mut steering = self.steer().await;
         self.report_findings(&findings);
         let netns = if adopted { self.controller.netns().await.ok() } else { None };
         let mut attaching = netns.is_some();
@@ -132,7 +134,10 @@ impl TaskLoop {
                 registration = &mut attached, if attaching => {
                     self.attached(registration);
                     attaching = false;
+                    // The interface may be a new one.
+                    steering = self.steer().await;
                 }
+                never = &mut steering => match never {},
                 Ok(()) = self.paths.changed(), if !attaching => {
                     let netns = self.controller.netns().await.ok();
                     attaching = netns.is_some();

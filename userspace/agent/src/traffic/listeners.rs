@@ -20,26 +20,39 @@ const PORTS_MAX: usize = 8;
 pub(super) struct Listeners {
     socket: SockDiag,
     address: Ipv4Addr,
+    /// A server on one of these addresses gets the published ports too, by [`super::Steering`].
+    overlays: Vec<Ipv4Addr>,
     /// Each with whether it was ever open: only then can it be closed.
     published: BTreeMap<u16, bool>,
     /// Those that only virtual IPs lead to.
     others: BTreeMap<u16, Ipv4Addr>,
 }
 
+/// Returns the target ports that are watched. A server may open and close those of a range for each
+/// call, so they are left out.
+pub(super) fn published_tcp(ports: &[PortConfig]) -> impl Iterator<Item = u16> {
+    let ports = ports.iter().filter(|it| it.protocol() == Protocol::Tcp && it.ports() == 1);
+    ports.filter_map(|it| u16::try_from(it.target_port).ok()).take(PORTS_MAX)
+}
+
 impl Listeners {
     /// * `known` - what an earlier daemon found.
     pub(super) fn open(
         netns: &OwnedFd,
-        address: Ipv4Addr,
+        (address, overlays): (Ipv4Addr, Vec<Ipv4Addr>),
         ports: &[PortConfig],
         known: &Findings,
     ) -> io::Result<Self> {
-        // Not those of a range: a server may open and close these for each call.
-        let ports = ports.iter().filter(|it| it.protocol() == Protocol::Tcp && it.ports() == 1);
-        let ports = ports.filter_map(|it| u16::try_from(it.target_port).ok()).take(PORTS_MAX);
+        let ports = published_tcp(ports);
         let was_open = |port| known.closed == Some(port) || known.opened.contains(&port);
         let published = ports.map(|port| (port, was_open(port))).collect();
-        Ok(Self { socket: SockDiag::open(netns)?, address, published, others: BTreeMap::new() })
+        Ok(Self {
+            socket: SockDiag::open(netns)?,
+            address,
+            overlays,
+            published,
+            others: BTreeMap::new(),
+        })
     }
 
     /// The published ports that were ever open.
@@ -78,7 +91,9 @@ impl Listeners {
         let (mut queues, mut closed) = (Vec::from_iter(others.flatten().flatten()), None);
         for (port, was_open) in &mut self.published {
             // An error says nothing about the task.
-            let Ok(queue) = self.socket.listener(self.address, *port) else { continue };
+            let mut addresses = [&self.address].into_iter().chain(&self.overlays);
+            let found = addresses.find_map(|it| self.socket.listener(*it, *port).transpose());
+            let Ok(queue) = found.transpose() else { continue };
             *was_open |= queue.is_some();
             closed = closed.or_else(|| (*was_open && queue.is_none()).then_some(*port));
             queues.extend(queue);

@@ -5,6 +5,7 @@ mod listeners;
 mod outliers;
 mod ports;
 mod ready_check;
+mod steering;
 mod syn_probe;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,6 +24,7 @@ pub(crate) use self::findings::Findings;
 use self::listeners::Listeners;
 use self::outliers::OutlierMonitor;
 use self::ready_check::ReadyCheck;
+pub(crate) use self::steering::Steering;
 use crate::dataplane::Routes;
 use crate::peers::Peers;
 use crate::readiness;
@@ -70,7 +72,7 @@ impl Monitors {
         self.follow_flow_table(measured);
         if let Some((address, peers)) = address(task).zip(peers) {
             let known = self.findings.borrow().clone();
-            match Listeners::open(&netns, address, &task.ports, &known) {
+            match Listeners::open(&netns, (address, overlay_addresses(task)), &task.ports, &known) {
                 Ok(mut listeners) => {
                     if known == Findings::default() {
                         listeners.recall_open();
@@ -94,7 +96,8 @@ impl Monitors {
         }
         let address = address(task).unwrap_or(Ipv4Addr::LOCALHOST);
         let check = ReadyCheck::of(task, address.into(), Some(netns));
-        match check.map(|check| check.with_fallback(address6(task))) {
+        let others = overlay_addresses(task).into_iter().map(IpAddr::V4).chain(address6(task));
+        match check.map(|check| check.with_fallbacks(others)) {
             Some(check) => self.running.push(Box::pin(check.run(self.findings.clone()))),
             None => self.findings.send_modify(|it| it.is_unchecked = false),
         }
@@ -158,4 +161,10 @@ fn address(task: &Task) -> Option<Ipv4Addr> {
 fn address6(task: &Task) -> Option<IpAddr> {
     let attachment = task.attachments.iter().min_by_key(|it| it.vni != 0)?;
     attachment.address6.split('/').next()?.parse().ok()
+}
+
+/// Returns the task's IPv4 addresses on overlay networks, other than [`address`].
+fn overlay_addresses(task: &Task) -> Vec<Ipv4Addr> {
+    let networks = task.attachments.iter().filter_map(|it| it.address.parse().ok());
+    networks.map(Ipv4Network::ip).filter(|it| address(task).is_some_and(|own| own != *it)).collect()
 }

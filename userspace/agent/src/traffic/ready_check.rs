@@ -37,8 +37,8 @@ pub(super) struct ReadyCheck {
     options: ReadinessCheck,
     probe: Probe,
     target: SocketAddr,
-    /// The task's address of the other IP family, for a server that listens on only one.
-    fallback: Option<SocketAddr>,
+    /// The task's other addresses, for a server that listens on only one.
+    fallbacks: Vec<SocketAddr>,
     /// `None` for the host's.
     netns: Option<OwnedFd>,
 }
@@ -61,11 +61,11 @@ impl ReadyCheck {
         let options = task.readiness()?.clone();
         let probe: Probe = options.probe.parse().ok()?;
         let target: SocketAddr = (address, probe.port(&task.ports)?).into();
-        Some(Self { options, probe, target, fallback: None, netns })
+        Some(Self { options, probe, target, fallbacks: Vec::new(), netns })
     }
 
-    pub(super) fn with_fallback(self, address: Option<IpAddr>) -> Self {
-        Self { fallback: address.map(|it| (it, self.target.port()).into()), ..self }
+    pub(super) fn with_fallbacks(self, addresses: impl Iterator<Item = IpAddr>) -> Self {
+        Self { fallbacks: addresses.map(|it| (it, self.target.port()).into()).collect(), ..self }
     }
 
     /// Runs until it is dropped.
@@ -103,20 +103,18 @@ impl ReadyCheck {
         }
     }
 
-    /// Checks the other address, and keeps to it if that passes.
+    /// Checks the other addresses, and keeps to the first that passes.
     async fn fall_back(&mut self) -> bool {
-        let Some(other) = self.fallback else { return false };
-        let former = std::mem::replace(&mut self.target, other);
-        let passes = match self.sockets() {
-            Ok(sockets) => self.attempt(sockets).await.is_ok(),
-            Err(_) => false,
-        };
-        if passes {
-            self.fallback = Some(former);
-        } else {
-            self.target = former;
+        for index in 0..self.fallbacks.len() {
+            std::mem::swap(&mut self.target, &mut self.fallbacks[index]);
+            if let Ok(sockets) = self.sockets()
+                && self.attempt(sockets).await.is_ok()
+            {
+                return true;
+            }
+            std::mem::swap(&mut self.target, &mut self.fallbacks[index]);
         }
-        passes
+        false
     }
 
     fn sockets(&self) -> io::Result<Sockets> {

@@ -3,6 +3,7 @@
 pub(crate) mod clsact;
 pub(crate) mod links;
 pub(crate) mod offloads;
+pub(crate) mod steer;
 pub(crate) mod uplinks;
 pub(crate) mod xdp;
 pub(crate) mod xdp_judge;
