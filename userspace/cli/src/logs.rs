@@ -8,14 +8,11 @@ use shoal_api::{
     LogMessage, LogOptions, LogSelector, LogStream, Node, Shared, Task, TaskSpec, escape,
 };
 use shoal_client::Client;
-use shoal_client::logs::Logs;
+use shoal_client::logs::{Lines, Logs};
 use shoal_docker_model::human::{now_ns, rfc3339};
 use shoal_docker_model::resolve::{ResolveError, resolve};
 use shoal_docker_model::time;
 use shoal_terminal::listing::short;
-
-/// Bytes of one line that are held back until the line is whole.
-const LINE_MAX: usize = 1 << 20;
 
 /// Whose output, and how it is shown.
 #[derive(clap::Args)]
@@ -88,17 +85,20 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     }
     let options =
         LogOptions { follow: args.follow, tail: args.tail.0, since_ns, ..LogOptions::default() };
-    let mut shown = Shown { args: &args, names: Names::default(), pending: BTreeMap::new() };
+    let (mut shown, mut lines) = (Shown { args: &args, names: Names::default() }, Lines::default());
     let mut logs = Logs::subscribe(client, selector, options).await?;
     while let Some(batch) = logs.next().await? {
         if !batch.warning.is_empty() {
             eprintln!("warning: {}", escape::terminal(&batch.warning));
         }
-        for message in batch.messages {
-            shown.take(client, message).await?;
+        for line in batch.messages.into_iter().filter_map(|piece| lines.push(piece)) {
+            shown.show(client, line).await?;
         }
     }
-    shown.flush()
+    for line in lines.finish() {
+        shown.show(client, line).await?;
+    }
+    Ok(())
 }
 
 /// What stands in the way of the output of such tasks, though not of what older ones wrote.
@@ -135,31 +135,16 @@ async fn selector(client: &Client, name: &str) -> anyhow::Result<(LogSelector, T
     }
 }
 
-/// What is printed, and what of it waits for the rest of its line.
+/// Prints lines, each behind the name of its task.
 struct Shown<'a> {
     args: &'a Args,
     names: Names,
-    /// By task and stream.
-    pending: BTreeMap<(String, i32), LogMessage>,
 }
 
 impl Shown<'_> {
-    async fn take(&mut self, client: &Client, message: LogMessage) -> anyhow::Result<()> {
-        let context = message.context.clone().unwrap_or_default();
-        // A known stream, or a worker could have a line held back for each number it makes up.
-        let key = (context.task_id.clone(), message.stream().into());
-        let mut line = match self.pending.remove(&key) {
-            Some(mut begun) => {
-                begun.data.extend_from_slice(&message.data);
-                begun
-            }
-            None => message,
-        };
-        if line.data.last() != Some(&b'\n') && line.data.len() < LINE_MAX {
-            self.pending.insert(key, line);
-            return Ok(());
-        }
-        if line.data.last() != Some(&b'\n') {
+    async fn show(&mut self, client: &Client, mut line: LogMessage) -> anyhow::Result<()> {
+        let context = line.context.clone().unwrap_or_default();
+        if !line.data.ends_with(b"\n") {
             line.data.push(b'\n');
         }
         if !self.args.raw || self.args.details {
@@ -167,15 +152,6 @@ impl Shown<'_> {
             self.names.look_up(client, &context.task_id).await.ok();
         }
         self.print(&line)
-    }
-
-    /// Prints lines that never got their line feed.
-    fn flush(&mut self) -> anyhow::Result<()> {
-        for (_, mut line) in std::mem::take(&mut self.pending) {
-            line.data.push(b'\n');
-            self.print(&line)?;
-        }
-        Ok(())
     }
 
     fn print(&self, line: &LogMessage) -> anyhow::Result<()> {
@@ -294,7 +270,7 @@ mod tests {
             nodes: [(node.id.clone(), node)].into(),
             unknown: BTreeSet::new(),
         };
-        let shown = Shown { args: &args, names, pending: BTreeMap::new() };
+        let shown = Shown { args: &args, names };
         assert_eq!(shown.head(&line), expected, "{flags:?}");
     }
 
@@ -340,7 +316,7 @@ mod tests {
     #[test]
     fn a_prefix_cannot_act_on_the_terminal() {
         let args = args(&[]).ok().unwrap();
-        let shown = Shown { args: &args, names: Names::default(), pending: BTreeMap::new() };
+        let shown = Shown { args: &args, names: Names::default() };
         let context = LogContext { node_id: "n\u{1b}c\n".into(), ..LogContext::default() };
         let line = LogMessage { context: Some(context), ..LogMessage::default() };
         assert_eq!(shown.head(&line), r"unknown.@n\u{1b}c\n    | ");

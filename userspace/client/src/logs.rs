@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use shoal_api::{
-    LogOptions, LogSelector, ReadOwnLogsRequest, SubscribeLogsRequest, SubscribeLogsResponse,
+    LogMessage, LogOptions, LogSelector, ReadOwnLogsRequest, SubscribeLogsRequest,
+    SubscribeLogsResponse,
 };
 use tokio::time::{Instant, sleep};
 use tonic::Streaming;
@@ -18,6 +19,41 @@ use crate::error::is_interruption;
 /// How long a cluster may be without a leader while its logs are followed.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// The most bytes of one line that are held back until the line is whole.
+const LINE_MAX: usize = 1 << 20;
+
+/// Joins the pieces in which a long line is stored, so that the line gets only one prefix.
+#[derive(Default)]
+pub struct Lines {
+    /// The unfinished line of each task and stream.
+    pending: BTreeMap<(String, i32), LogMessage>,
+}
+
+impl Lines {
+    /// Returns the line that this piece completes, with the time of its first piece.
+    pub fn push(&mut self, piece: LogMessage) -> Option<LogMessage> {
+        let task_id = piece.context.as_ref().map(|it| it.task_id.clone()).unwrap_or_default();
+        // The key has a known stream, or a worker could have a line held back for every number.
+        let key = (task_id, piece.stream().into());
+        let line = match self.pending.remove(&key) {
+            Some(mut begun) => {
+                begun.data.extend_from_slice(&piece.data);
+                begun
+            }
+            None => piece,
+        };
+        if line.data.ends_with(b"\n") || line.data.len() >= LINE_MAX {
+            return Some(line);
+        }
+        self.pending.insert(key, line);
+        None
+    }
+
+    /// Takes the lines that never got their line feed.
+    pub fn finish(&mut self) -> impl Iterator<Item = LogMessage> + use<> {
+        std::mem::take(&mut self.pending).into_values()
+    }
+}
 
 /// An open stream of log lines.
 pub struct Logs {
@@ -104,4 +140,26 @@ async fn open(
     let request =
         SubscribeLogsRequest { selector: Some(selector.clone()), options: Some(options.clone()) };
     Ok(client.logs().await?.subscribe(request).await?.into_inner())
+}
+
+#[cfg(test)]
+mod tests {
+    use shoal_api::LogContext;
+
+    use super::*;
+
+    #[test]
+    fn pieces_are_joined_for_each_task_up_to_a_limit() {
+        let mut lines = Lines::default();
+        let mut push = |task: &str, timestamp_ns, data: &[u8]| {
+            let context = Some(LogContext { task_id: task.into(), ..LogContext::default() });
+            let piece = LogMessage { context, timestamp_ns, data: data.into(), stream: 0 };
+            lines.push(piece).map(|line| (line.timestamp_ns, line.data))
+        };
+        assert_eq!((push("a", 1, b"one "), push("b", 2, b"open")), (None, None));
+        assert_eq!(push("a", 3, b"line\n"), Some((1, b"one line\n".into())));
+        assert_eq!(push("a", 4, &vec![b'x'; LINE_MAX - 1]), None);
+        assert_eq!(push("a", 5, b"x"), Some((4, vec![b'x'; LINE_MAX])));
+        assert_eq!(Vec::from_iter(lines.finish().map(|line| line.data)), [b"open"]);
+    }
 }

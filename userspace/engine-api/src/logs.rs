@@ -15,7 +15,7 @@ use shoal_api::{
     LogMessage, LogOptions, LogSelector, LogStream, Service, SubscribeLogsResponse, Task, TaskSpec,
     escape,
 };
-use shoal_client::logs::Logs;
+use shoal_client::logs::{Lines, Logs};
 use shoal_docker_model::time;
 
 use crate::daemon::Daemon;
@@ -116,13 +116,16 @@ struct Reading {
     /// The stream ends before the first line that is younger.
     until_ns: Option<u64>,
     style: Style,
+    /// Set if each frame has a prefix, which must not stand inside a long line.
+    lines: Option<Lines>,
     /// Told at the end, since a client stops reading at the first.
     warnings: String,
 }
 
 impl Reading {
     fn new(logs: Logs, follows: bool, style: Style) -> Self {
-        Self { logs, follows, until_ns: None, style, warnings: String::new() }
+        let lines = (style.framed && (style.timestamps || style.details)).then(Lines::default);
+        Self { logs, follows, until_ns: None, style, lines, warnings: String::new() }
     }
 
     async fn of(
@@ -171,14 +174,21 @@ impl Reading {
         let goes_on = match self.message().await {
             Ok(Some(answer)) => {
                 let until_ns = self.until_ns.unwrap_or(u64::MAX);
-                let is_due = |line: &&LogMessage| line.timestamp_ns <= until_ns;
-                for line in answer.messages.iter().filter(is_due) {
-                    self.style.write(line, &mut piece);
+                let is_due = |line: &LogMessage| line.timestamp_ns <= until_ns;
+                let goes_on = answer.messages.last().is_none_or(is_due);
+                for message in answer.messages.into_iter().filter(is_due) {
+                    let line = match &mut self.lines {
+                        Some(lines) => lines.push(message),
+                        None => Some(message),
+                    };
+                    if let Some(line) = line {
+                        self.style.write(&line, &mut piece);
+                    }
                 }
                 if !answer.warning.is_empty() {
                     self.warn(&answer.warning);
                 }
-                answer.messages.last().is_none_or(|line| is_due(&line))
+                goes_on
             }
             Ok(None) => false,
             Err(error) => {
@@ -186,6 +196,9 @@ impl Reading {
                 false
             }
         };
+        if !goes_on && let Some(lines) = &mut self.lines {
+            lines.finish().for_each(|line| self.style.write(&line, &mut piece));
+        }
         if !goes_on && !self.warnings.is_empty() && self.style.framed {
             frame(TROUBLE, &[self.warnings.trim_end().as_bytes()], &mut piece);
         }
