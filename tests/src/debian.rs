@@ -40,6 +40,11 @@ pub fn engine_packages() -> PathBuf {
     crate::root().join("target/debian/engine")
 }
 
+/// Where it unpacks the package `apparmor`, which that root lacks.
+pub fn apparmor() -> PathBuf {
+    crate::root().join("target/debian/apparmor")
+}
+
 /// The package that is there.
 ///
 /// # Errors

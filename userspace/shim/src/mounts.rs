@@ -340,7 +340,8 @@ fn dev(given: &[Device]) -> Result<(), MountError> {
         uid: 0,
         gid: 0,
     });
-    let nodes = device_nodes(standard.iter().chain(given), sealed)?;
+    // Some programs map `/dev/zero` as executable memory, which `noexec` would refuse.
+    let nodes = device_nodes(standard.iter().chain(given), MsFlags::MS_NOSUID)?;
     fresh("/dev", "tmpfs", closed, "mode=755,size=64m")?;
     for (name, target) in LINKS {
         let path = format!("/dev/{name}");

@@ -24,6 +24,8 @@ use shoal_images::remove_tree;
 const COPYING: &str = ".shoal-copying-";
 /// A complete copy, whose entries are being moved up.
 const COPIED: &str = ".shoal-copied";
+/// The attribute of a volume that names the owner and mode that it last got from an image.
+const OWNED: &str = "user.shoal.owned";
 /// Bytes of a file's extended attributes, and of their names: the kernel has no longer ones.
 const ATTRIBUTES_MAX: usize = 64 << 10;
 
@@ -32,7 +34,7 @@ pub(super) fn populate_empty(from: &Path, to: &Path) -> io::Result<()> {
     if is_empty(to)? {
         if is_empty(from)? {
             discard_unfinished(to)?;
-            return own(&fs::metadata(from)?, from, to);
+            return own_once(from, to);
         }
         let staged = stage(from, to);
         discard_unfinished(to)?;
@@ -44,6 +46,21 @@ pub(super) fn populate_empty(from: &Path, to: &Path) -> io::Result<()> {
     if fs::symlink_metadata(to.join(COPIED)).is_ok_and(|found| found.is_dir()) {
         publish(from, to)?;
     }
+    Ok(())
+}
+
+/// Gives a volume the owner and mode of the image's empty directory, unless it has had those
+/// before: what a user has changed since then stays.
+fn own_once(from: &Path, to: &Path) -> io::Result<()> {
+    let like = fs::metadata(from)?;
+    let wanted = format!("{}:{} {:o}", like.uid(), like.gid(), like.mode());
+    let mut noted = [0; 64];
+    if getxattr(to, OWNED, &mut noted[..]).is_ok_and(|it| noted[..it] == *wanted.as_bytes()) {
+        return Ok(());
+    }
+    own(&like, from, to)?;
+    // A file system without attributes gets the owner at every start, as in Docker.
+    let _ = setxattr(to, OWNED, wanted.as_bytes(), XattrFlags::empty());
     Ok(())
 }
 
@@ -213,6 +230,19 @@ mod tests {
         fs::write(image.join("later"), "").unwrap();
         populate_empty(&image, &volume).unwrap();
         assert!(!volume.join("later").exists());
+    }
+
+    #[test]
+    fn an_empty_volume_keeps_a_changed_mode_until_the_image_has_another() {
+        let [image, volume] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let after_change = |changed: &Path, mode| {
+            fs::set_permissions(changed, PermissionsExt::from_mode(mode)).unwrap();
+            populate_empty(image.path(), volume.path()).unwrap();
+            fs::metadata(&volume).unwrap().mode() & 0o777
+        };
+        assert_eq!(after_change(image.path(), 0o750), 0o750);
+        assert_eq!(after_change(volume.path(), 0o777), 0o777);
+        assert_eq!(after_change(image.path(), 0o700), 0o700);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::io;
 use nix::sys::prctl;
 use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
 
-use super::protocol::Config;
+use super::protocol::{APPARMOR_PROFILE, Config};
 use super::user::Identity;
 use super::{seccomp, sys};
 
@@ -22,6 +22,10 @@ pub(super) fn drop_privileges(config: &Config, identity: &Identity) -> io::Resul
     }
     // A daemon that lacks some of the default ones passes on what it has.
     let wanted = config.capabilities & permitted;
+    if config.apparmor {
+        // The profile forbids nothing, so its removal must not fail a running task's health checks.
+        let _ = std::fs::write("/proc/self/attr/apparmor/exec", format!("exec {APPARMOR_PROFILE}"));
+    }
     // As long as this process may: without the right to it the kernel takes no filter.
     if !config.seccomp_unconfined {
         seccomp::refuse_calls(wanted)?;
@@ -34,8 +38,8 @@ pub(super) fn drop_privileges(config: &Config, identity: &Identity) -> io::Resul
     let (uid, gid) = (Uid::from_raw(identity.uid), Gid::from_raw(identity.gid));
     setgroups(&groups)?;
     setresgid(gid, gid, gid)?;
-    // With `no_new_privs`, file capabilities grant only what was permitted before the exec. The exec
-    // itself drops all others from a user other than root.
+    // With `no_new_privs`, file capabilities grant only what was permitted before the exec. The
+    // exec itself drops all others from a user other than root.
     prctl::set_keepcaps(true)?;
     setresuid(uid, uid, uid)?;
     sys::keep_capabilities(wanted, if uid.is_root() { wanted } else { 0 })

@@ -19,6 +19,8 @@ use crate::logs;
 
 /// What to run; written by the daemon before the shim starts.
 pub const CONFIG: &str = "config.json";
+/// The name of the AppArmor profile that keeps those of the host away from tasks.
+pub const APPARMOR_PROFILE: &str = "shoal-task";
 /// Where the shim listens.
 pub const SOCKET: &str = "shim.sock";
 /// Locked by the living shim.
@@ -130,6 +132,9 @@ pub struct Config {
     /// No seccomp filter is installed.
     #[serde(default)]
     pub seccomp_unconfined: bool,
+    /// The command runs under [`APPARMOR_PROFILE`].
+    #[serde(default)]
+    pub apparmor: bool,
     /// Kernel parameters of the task's namespaces: name, value.
     #[serde(default)]
     pub sysctls: Vec<(String, String)>,

@@ -76,6 +76,14 @@ const TEST: [Tool; 11] = [
 /// Programs that tests run as services. The manual's image `nginx` is made of the first.
 const PROGRAMS: [Tool; 4] =
     [("nginx", "nginx"), REDIS, ("pg_ctlcluster", "postgresql"), ("pgbouncer", "pgbouncer")];
+/// Further programs that run under both runtimes for comparison.
+const COMPARED: &[Tool] = &[
+    ("/usr/bin/javac", "default-jdk-headless"),
+    ("/usr/bin/node", "nodejs"),
+    ("musl-ldd", "musl-tools"),
+    #[cfg(target_arch = "x86_64")]
+    ("/usr/lib32/libc.so.6", "libc6-i386"),
+];
 /// The clustered service of the suite `examples`.
 const ETCD: [Tool; 2] = [("etcd", "etcd-server"), ("etcdctl", "etcd-client")];
 /// Packages that would run a server from now on, and its unit.
@@ -128,7 +136,7 @@ const BENCH: [Tool; 4] =
 /// Everything that any chore needs.
 pub fn all() -> Result<()> {
     pinned::Compiler::provide()?.linker()?;
-    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS, &ETCD, &BENCH].concat())?;
+    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS, COMPARED, &ETCD, &BENCH].concat())?;
     if let Err(error) = for_kernels() {
         eprintln!("setup: no tests on other kernels: {error:#}");
     }
@@ -163,7 +171,7 @@ pub fn for_chaos() -> Result<()> {
 
 /// What tests of nodes and clusters need.
 pub fn for_test() -> Result<()> {
-    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS].concat())
+    packages(&[LAB.as_slice(), &UNIT, &TEST, &PROGRAMS, COMPARED].concat())
 }
 
 /// What tests on other kernels need. Nothing of the kernels' packages is installed: that would
@@ -239,8 +247,22 @@ pub fn for_package() -> Result<()> {
     })
 }
 
+/// A Debian root for guests on other kernels, and the tools with which they load AppArmor profiles.
+pub fn for_guests() -> Result<()> {
+    debian_root()?;
+    let tools = debian::apparmor();
+    if tools.exists() {
+        return Ok(());
+    }
+    let begun = tools.with_extension("begun");
+    let _ = std::fs::remove_dir_all(&begun);
+    let apt = apt::Apt::new(begun.clone(), &apt_source()?.1)?;
+    std::fs::rename(apt.unpack(&["apparmor"])?, &tools)?;
+    Ok(std::fs::remove_dir_all(begun)?)
+}
+
 /// A Debian root for containers and virtual machines.
-pub(crate) fn debian_root() -> Result<()> {
+fn debian_root() -> Result<()> {
     packages(&DEBIAN)?;
     debootstrap(&debian::base(), &apt_source()?.1, ON_DEBIAN)
 }

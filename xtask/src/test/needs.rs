@@ -64,7 +64,7 @@ pub fn install(needs: Needs) -> Result<()> {
         Needs::Monitoring => setup::for_monitoring(),
         Needs::Package => setup::for_package(),
         Needs::Machines { .. } => setup::for_machines(),
-        Needs::Kernels => setup::for_kernels().and_then(|()| setup::debian_root()),
+        Needs::Kernels => setup::for_kernels().and_then(|()| setup::for_guests()),
     }
 }
 

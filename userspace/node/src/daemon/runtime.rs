@@ -41,7 +41,7 @@ impl fmt::Display for Chosen {
 pub async fn choose(config: &Config) -> Chosen {
     let (file, socket) = (config.state_dir.join(FILE), &config.docker_socket);
     let stored = stored(&file);
-    let known = match config.runtime {
+    let mut known = match config.runtime {
         Setting::Native => Some((Runtime::Native, "as configured")),
         Setting::Docker => Some((Runtime::Docker, "as configured")),
         Setting::Auto => stored
@@ -49,10 +49,18 @@ pub async fn choose(config: &Config) -> Chosen {
             .or_else(|| Some((past::of_tasks(&config.state_dir)?, "its tasks last ran with it")))
             .or_else(|| Some((past::of_volumes(&config.state_dir)?, "it has this node's volumes"))),
     };
-    let engine = match known {
+    let mut engine = match known {
         Some((Runtime::Native, _)) => Presence::Absent,
         _ => docker::presence(socket).await,
     };
+    if known.is_none()
+        && matches!(engine, Presence::Responds { .. })
+        && let Some(error) = docker::refusal(socket, &config.state_dir).await
+    {
+        warn!(error, "the Docker Engine cannot run tasks, so this node uses the native runtime");
+        engine = Presence::Absent;
+        known = Some((Runtime::Native, "the Docker Engine could not run a test container"));
+    }
     let (runtime, reason) = known.unwrap_or(match engine {
         Presence::Responds { .. } => (Runtime::Docker, "a Docker Engine responded"),
         Presence::Starting => (Runtime::Docker, "a Docker Engine was starting"),

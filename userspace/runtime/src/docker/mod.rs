@@ -20,6 +20,7 @@ mod image_volumes;
 mod log_config;
 mod logs;
 mod node;
+mod probe;
 mod spec;
 mod starter;
 mod userns;
@@ -39,6 +40,7 @@ use self::controller::DockerController;
 use self::engine::Engine;
 use self::node::{CONTAINER, Node};
 pub use self::node::{Docker, Options};
+pub use self::probe::refusal;
 use super::{Controller, Executor, Logs};
 
 /// How long an engine may take to say that it is there.

@@ -240,9 +240,11 @@ fn places(table: &str, root: &Path) -> (PathBuf, BTreeMap<String, PathBuf>) {
 }
 
 fn missing(controller: &str) -> ExecutorError {
+    // Raspberry Pi OS disables this controller by default.
+    let remedy = if controller == "memory" { ": boot it with cgroup_enable=memory" } else { "" };
     ExecutorError(format!(
         "native executor: this host has no cgroups with the controller {controller:?}, which the \
-         task's limits need"
+         task's limits need{remedy}"
     ))
 }
 

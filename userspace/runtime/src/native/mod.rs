@@ -6,6 +6,7 @@
 //! daemon's own directory. It shares the daemon's session keyring. What this runtime cannot do is
 //! refused with a sentence (`spec.rs`).
 
+mod apparmor;
 mod cgroup;
 mod check;
 mod client;
@@ -129,6 +130,7 @@ impl NativeController {
         let spec = self.task.spec.clone().unwrap_or_default();
         let limits = Limits::of(spec.resources.as_ref())?;
         config.cgroups = self.cgroups.make(&self.task.id, &limits)?;
+        config.apparmor = config.apparmor && apparmor::provide().await;
         config.shim_cgroup = self.cgroups.shims();
         config.files = files::places(files);
         let json = serde_json::to_vec_pretty(&config).expect("plain fields have a JSON form");

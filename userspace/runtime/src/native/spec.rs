@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use shoal_api::linux::{self, Capability};
-use shoal_api::{ContainerSpec, Privileges, SeccompMode, Task, template};
+use shoal_api::{AppArmorMode, ContainerSpec, Privileges, SeccompMode, Task, template};
 use shoal_images::Ready;
 use shoal_shim::protocol::{self, Rlimit};
 
@@ -141,6 +141,7 @@ pub(super) fn config(
         capabilities_needed,
         no_new_privileges: privileges.no_new_privileges,
         seccomp_unconfined: privileges.seccomp() == SeccompMode::Unconfined,
+        apparmor: privileges.apparmor() == AppArmorMode::Default,
         sysctls: sysctls(container, is_on_host(task))?,
         host_network: is_on_host(task),
         oom_score_adj: *oom_score_adj,
@@ -165,7 +166,7 @@ pub(super) fn check(container: &ContainerSpec, state_dir: &Path) -> Result<(), E
     sysctls(container, false).map(drop)
 }
 
-/// This runtime applies neither AppArmor profiles nor SELinux labels, and ignores their options.
+/// This runtime applies no SELinux labels, and ignores their options.
 pub(super) fn check_privileges(privileges: &Privileges) -> Result<(), ExecutorError> {
     match privileges.seccomp() {
         SeccompMode::Default | SeccompMode::Unconfined => Ok(()),

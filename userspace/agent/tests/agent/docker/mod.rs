@@ -1,5 +1,7 @@
 //! Real containers of a real Docker Engine, and what restarts of daemon and engine make of them.
 
+mod differential;
+
 use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
@@ -23,7 +25,7 @@ use shoal_api::{
 };
 use shoal_runtime::Executor as _;
 use shoal_runtime::Runtime;
-use shoal_runtime::docker::{Docker, Options};
+use shoal_runtime::docker::{Docker, Options, refusal};
 use shoal_runtime::host::Runtimes;
 use shoal_tests::lab::engine::IMAGE;
 use shoal_tests::lab::{Lab, wait_for};
@@ -624,4 +626,26 @@ async fn the_data_of_an_images_volume_outlives_its_container() {
     let runtimes = Runtimes::new(&state_dir, Runtime::Docker, host.lab.engine_socket("n1"), None);
     let start = || host.agent_with(|config| config.prefer_local_images = true);
     volumes::check(&host.node, &host.manager, &runtimes, start).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_engine_that_cannot_see_the_state_directory_fails_the_probe() {
+    needs_root!();
+    let host = Host::new(&[]).await;
+    let (socket, state) = (host.lab.engine_socket("n1"), host.node.dir.path().join("state"));
+    fs::create_dir(&state).unwrap();
+    let images = host.docker(&["images", "--all", "--quiet"]);
+    assert_eq!(refusal(&socket, &state).await, None);
+
+    // This is what a snap's private view of /var/lib amounts to.
+    let engine = host.lab.engine_pids("n1").unwrap()[0].to_string();
+    let hide = format!("mount --make-rslave / && mount -t tmpfs -o ro none {}", state.display());
+    let hidden =
+        Command::new("nsenter").args(["--target", &engine, "--mount", "sh", "-c", &hide]).status();
+    assert!(hidden.unwrap().success());
+    let why = refusal(&socket, &state).await.unwrap();
+    assert!(why.contains("bind source path does not exist"), "{why}");
+
+    assert_eq!((host.containers().len(), fs::read_dir(&state).unwrap().count()), (0, 0));
+    assert_eq!(host.docker(&["images", "--all", "--quiet"]), images);
 }
