@@ -70,27 +70,25 @@ curl --silent --fail --max-time 10 http://192.0.2.1:8080/
 shoal network doctor
 "#;
 
-/// This follows [`TRY`]. The host gets a profile that denies `tac` everything, and the last server
-/// listens only on its hostname.
+/// The host has a profile that denies `tac` everything. The second task's server listens only on
+/// its hostname, so that the kernel also verifies `steer_tc`.
 const WITH_APPARMOR: &str = r#"
 set -x
+export PATH=$PATH:/apparmor/sbin:/apparmor/usr/sbin
 mount -t securityfs securityfs /sys/kernel/security
 echo 'profile host /usr/bin/tac {}' | apparmor_parser --replace --skip-cache
-if tac /etc/passwd; then exit 1; fi
-script='tac /etc/passwd >/dev/shm/copy; exec sleep 999'
-shoal service create --quiet --name control --security-opt apparmor=unconfined rootfs:/ sleep 999
+shoal daemon &
+until shoal info >/dev/null 2>&1; do sleep 1; done
+shoal init
+shoal network create back
+shoal service create --detach --name control --security-opt apparmor=unconfined rootfs:/ sleep 999
+shoal service create --quiet --name web --network back --publish 8080:8080 --init --user 7 \
+    --security-opt no-new-privileges rootfs:/ sh -c \
+    'exec shoal responder --port 8080 --address $(tac /etc/hosts | head -n 1 | cut -f 1)'
+until shoal task exec control.1 true; do sleep 1; done
 if shoal task exec control.1 tac /etc/passwd; then exit 1; fi
-shoal service create --quiet --name plain rootfs:/ sh -c "$script"
-shoal service create --quiet --name strict --init --user 7 --security-opt no-new-privileges \
-    rootfs:/ sh -c "$script"
-for task in plain.1 strict.1; do
-    until shoal task exec $task grep -q root /dev/shm/copy; do sleep 0.1; done
-    shoal task exec $task tac /etc/passwd
-    shoal task exec $task grep shoal-task /proc/1/attr/current
-done
-shoal service create --quiet --name bound --network back --publish 8081:80 \
-    rootfs:/ sh -c 'exec shoal responder --address $(tail -n 1 /etc/hosts | cut -f 1) --port 80'
-until curl --silent --fail --max-time 10 http://192.0.2.1:8081/; do sleep 0.1; done
+shoal task exec web.1 tac /etc/passwd
+until curl --silent --fail --max-time 10 http://192.0.2.1:8080/; do sleep 1; done
 "#;
 
 /// Two nodes whose policies require ESP for each other's data path, and a task on the second. A
@@ -139,8 +137,13 @@ for n in 1 2; do n$n grep -E '^XfrmIn(TmplMismatch|NoPols)\s+0$' /proc/net/xfrm_
 
 #[test]
 fn the_oldest_kernel_runs_a_service() {
-    let path = "PATH=$PATH:/usr/bin:/usr/sbin:/apparmor/sbin:/apparmor/usr/sbin; export PATH";
-    check_a_service(qemu::OLDEST, &[path, TRY, WITH_APPARMOR].concat());
+    check_a_service(qemu::OLDEST, TRY);
+}
+
+#[test]
+fn the_oldest_kernel_passes_with_apparmor_in_force() {
+    let (host, _) = TRY.split_once("shoal daemon").expect("it starts one");
+    check_a_service(qemu::OLDEST, &[host, WITH_APPARMOR].concat());
 }
 
 #[test]

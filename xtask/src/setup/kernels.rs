@@ -15,17 +15,19 @@ use crate::shell::run;
 /// size, from the same source.
 const KERNEL: &str = "linux-image-cloud";
 /// What guests need of the kernel beyond its image: a disk, tasks, hosts in namespaces, and IPsec.
-const MODULES: [&str; 21] = [
+const MODULES: [&str; 23] = [
     "authenc",
     "bridge",
     "cls_bpf",
     "crypto_null",
     "esp4",
+    "inet_diag",
     "ip6_udp_tunnel",
     "llc",
     "overlay",
     "sch_ingress",
     "stp",
+    "tcp_diag",
     "udp_tunnel",
     "veth",
     "virtio",

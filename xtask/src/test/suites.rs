@@ -53,7 +53,7 @@ pub const SUITES: [Suite; 25] = [
     suite("clients", &["e2e"], Needs::NewestClients, OnRequest, 2),
     suite("monitoring", &["e2e"], Needs::Monitoring, OnRequest, 1),
     suite("upgrade", &["e2e"], Needs::FormerReleases, OnRequest, 1),
-    suite("oldest-kernel", &["datapath_kernel"], Needs::Kernels, OnRequest, 1),
+    suite("oldest-kernel", &["datapath_kernel", "kernels"], Needs::Kernels, OnRequest, 1),
     suite("latest-kernel", &["datapath_kernel", "kernels"], Needs::Kernels, OnRequest, 1),
     suite("containers", &["e2e", "e2e_demo"], Needs::Containers, OnRequest, 2),
     suite("clouds", &["e2e"], Needs::Clouds, OnRequest, 2),
