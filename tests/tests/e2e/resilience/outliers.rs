@@ -13,6 +13,10 @@ fn a_stopped_resetting_or_overflowing_task_is_ejected_within_five_seconds() {
     needs_root!();
     let cluster = cluster("oe", "");
     is_avoided(&cluster, faulty::STOPPED);
+    // A paused task returns without a ramp if its siblings had a queue in the last 17 s, as they
+    // do under those requests on a loaded machine.
+    tasks_stay(&cluster, &cluster.lab.tasks(), Duration::from_secs(18));
+    await_listed(&cluster, "(ejected)", 1);
     make(&cluster, "n3", faulty::WELL);
     await_listed(&cluster, "(recovering)", 1);
     await_listed(&cluster, "(recovering)", 0);
