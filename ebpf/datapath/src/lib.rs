@@ -17,6 +17,7 @@
 //! | [`tunnel`] | VXLAN between nodes |
 //! | [`search`] | the search for a flow that is not at the ring's task |
 //! | [`external`] | full NAT to servers outside the cluster |
+//! | [`steering`] | NAT inside a task, towards where its server listens |
 //! | [`respond`] | packets that the node writes itself |
 //! | [`ipsec`] | the guard that keeps what IPsec must protect from leaving in the clear |
 //! | [`runs`] | XDP's cache of its decisions on large segments |
@@ -49,6 +50,7 @@ pub mod runs;
 pub mod search;
 mod skb;
 pub mod stages;
+pub mod steering;
 mod tables;
 pub mod trace;
 pub mod tunnel;
@@ -75,7 +77,7 @@ pub use nat::{
     snat_port::{PortProbe, SpareProbe, allocate_port, better_port, find_port, holds_port},
 };
 pub use reason::Reason;
-pub use skb::{NO_ROUTE, Skb};
+pub use skb::{NO_ROUTE, Rewritable, Skb};
 pub use tables::Tables;
 pub use verdict::{Action, Verdict};
 pub use wire::{

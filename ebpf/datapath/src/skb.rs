@@ -10,8 +10,39 @@ use crate::{
 /// No interface's index.
 pub const NO_ROUTE: u32 = u32::MAX;
 
-/// A packet in TC, which may be of many segments and carry checksums not computed yet.
-pub trait Skb: Packet {
+/// What address translation needs of a packet in TC, whose checksums may not be computed yet.
+pub trait Rewritable: Packet {
+    /// Resizes the IP header to that of another family; false when the kernel refuses. The caller
+    /// writes it.
+    fn change_family(&mut self, ethertype: u16) -> bool;
+
+    /// The four bytes at any offset, most significant first; all ones beyond the end.
+    fn word(&self, at: u32) -> u32;
+
+    /// Makes the first bytes readable, where a packet has so many; forgets nothing of it.
+    fn reach(&mut self, bytes: u32);
+
+    /// Writes bytes from an offset on; false where the packet is too short.
+    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool;
+
+    /// Keeps the protocol's checksum right while an address of the pseudo header changes.
+    ///
+    /// A UDP checksum of zero, "none", stays zero; a computed one never becomes zero.
+    ///
+    /// * `difference` - see [`Family::difference`].
+    fn replace_address_sum<F: Family>(&mut self, protocol: Protocol, difference: u32) -> bool;
+
+    /// Keeps the protocol's checksum right while the ports change, source and destination in one
+    /// word.
+    fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool;
+
+    /// Adds a [difference](Family::difference) to the sum over the whole packet that the kernel
+    /// may hold (`CHECKSUM_COMPLETE`).
+    fn add_to_packet_sum(&mut self, difference: u32);
+}
+
+/// A packet in TC on the host, which may be of many segments.
+pub trait Skb: Rewritable {
     /// Packets on the wire that this one stands for, also after [`Self::pop_outer`].
     fn segments(&self) -> u32;
 
@@ -103,10 +134,6 @@ pub trait Skb: Packet {
     /// The same for a packet to this address, of either family.
     fn route_to(&self, destination: &Address, from: u32) -> u32;
 
-    /// Resizes the IP header to that of another family; false when the kernel refuses. The caller
-    /// writes it.
-    fn change_family(&mut self, ethertype: u16) -> bool;
-
     /// As [`Self::reply_route`], for the tunnel's packets to a node.
     fn tunnel_route(&self, node: &Address, config: &Config) -> u32;
 
@@ -116,33 +143,9 @@ pub trait Skb: Packet {
     /// Puts room for an Ethernet header before a packet without one; false when the kernel refuses.
     fn push_ethernet(&mut self) -> bool;
 
-    /// The four bytes at any offset, most significant first; all ones beyond the end.
-    fn word(&self, at: u32) -> u32;
-
-    /// Makes the first bytes readable, where a packet has so many; forgets nothing of it.
-    fn reach(&mut self, bytes: u32);
-
     /// Cuts or extends the packet to so many bytes, all of them readable; false when the kernel
     /// refuses. It stands for one segment then.
     fn resize(&mut self, bytes: u32) -> bool;
-
-    /// Writes bytes from an offset on; false where the packet is too short.
-    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool;
-
-    /// Keeps the protocol's checksum right while an address of the pseudo header changes.
-    ///
-    /// A UDP checksum of zero, "none", stays zero; a computed one never becomes zero.
-    ///
-    /// * `difference` - see [`Family::difference`].
-    fn replace_address_sum<F: Family>(&mut self, protocol: Protocol, difference: u32) -> bool;
-
-    /// Keeps the protocol's checksum right while the ports change, source and destination in one
-    /// word.
-    fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool;
-
-    /// Adds a [difference](Family::difference) to the sum over the whole packet that the kernel
-    /// may hold (`CHECKSUM_COMPLETE`).
-    fn add_to_packet_sum(&mut self, difference: u32);
 
     /// Whether a connection or a listener of the host would receive this TCP segment.
     fn has_tcp_socket<F: Family>(&self) -> bool;

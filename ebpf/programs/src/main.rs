@@ -14,6 +14,7 @@ mod opaque;
 mod panic;
 mod routes;
 mod skb;
+mod socket_buffer;
 mod tail_calls;
 #[cfg_attr(not(feature = "traced"), path = "untraced/trace.rs")]
 mod trace;

@@ -1654,6 +1654,9 @@ pub struct Node {
     /// The public address from which the node's sessions come, if NAT translates its private one.
     #[prost(string, tag = "13")]
     pub nat_addr: ::prost::alloc::string::String,
+    /// As in its last `KernelReport`.
+    #[prost(bool, tag = "14")]
+    pub serves_ipv6: bool,
 }
 /// What its peers must know of a node's WireGuard devices.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1762,6 +1765,9 @@ pub struct KernelReport {
     /// Read it with `dataplane_status`, which also understands release 0.3.0.
     #[prost(message, optional, tag = "15")]
     pub dataplane: ::core::option::Option<DataplaneStatus>,
+    /// Other hosts can reach published ports at an IPv6 address of the node.
+    #[prost(bool, tag = "16")]
+    pub serves_ipv6: bool,
 }
 /// How a node's data plane is set up.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2020,6 +2026,12 @@ pub struct TaskStatus {
     /// A published TCP port on which the running task accepts no connections.
     #[prost(uint32, tag = "11")]
     pub closed_port: u32,
+    /// A server of the task listens only on IPv4, so it sees pseudo addresses for IPv6 clients.
+    #[prost(bool, tag = "12")]
+    pub nat64: bool,
+    /// A server of the task listens only on IPv6, so it sees IPv4 clients inside an IPv6 prefix.
+    #[prost(bool, tag = "13")]
+    pub nat46: bool,
 }
 /// A task's endpoint: its attachment to a network.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7518,6 +7530,9 @@ pub struct RouteNode {
     pub shutdown_delay_ns: ::core::option::Option<u64>,
     #[prost(bool, tag = "14")]
     pub healthy_when_drained: bool,
+    /// As in `Node`.
+    #[prost(bool, tag = "15")]
+    pub serves_ipv6: bool,
 }
 /// As in `Node` and its description.
 #[derive(Clone, PartialEq, ::prost::Message)]

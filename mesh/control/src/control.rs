@@ -99,6 +99,13 @@ pub enum Input {
         /// Their names.
         nics: Vec<String>,
     },
+    /// A node has got its first IPv6 address for published ports, or has lost its last.
+    ServesIpv6 {
+        /// Node id of the caller's certificate.
+        caller: String,
+        /// Whether it has one now.
+        serves: bool,
+    },
     /// A node whose daemon has started has reported which of its members still run.
     MembersChecked {
         /// The session.
@@ -384,6 +391,9 @@ impl Control {
             }
             Input::Xdp { caller, nics } => {
                 return node_registration::runs_xdp(draft, &caller, node_input::xdp_nics(&nics));
+            }
+            Input::ServesIpv6 { caller, serves } => {
+                return node_registration::serves_ipv6(draft, &caller, serves);
             }
             Input::MembersChecked { session_id, caller } => {
                 return self.roles.dispatcher_mut().members_checked(draft, &session_id, &caller);

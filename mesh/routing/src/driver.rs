@@ -115,10 +115,26 @@ pub type IpsecPeers = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;
 /// Gives the current status of the tunnel bypass, from any thread.
 pub type BypassReader = Arc<dyn Fn() -> BypassStatus + Send + Sync>;
 
-/// Gives the TCP connections that arrive on a task's interface with this number, and that find no
-/// listener there, to the listener for the same port at another of the task's addresses. It takes
-/// the task's network namespace, and blocks for some milliseconds.
-pub type Steer = Arc<dyn Fn(BorrowedFd<'_>, u8, Ipv4Addr) -> Result<(), DriverError> + Send + Sync>;
+/// The translation that a task needs, because a server of it does not listen on all addresses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Translation {
+    /// IPv6 clients reach the servers that listen only on IPv4.
+    Nat64,
+    /// IPv4 clients reach the servers at the task's other addresses.
+    Ipv4Clients {
+        /// The task's address on the ingress network.
+        own: Ipv4Addr,
+        /// Its overlay address, if a server listens only there.
+        hostname: Option<Ipv4Addr>,
+        /// Its IPv6 address on the ingress network, if a server listens only there.
+        ipv6: Option<Ipv6Addr>,
+    },
+}
+
+/// Attaches a translation inside a task, in the place of an earlier one of its kind. It takes the
+/// task's network namespace and the number of its ingress interface, and blocks for milliseconds.
+pub type Steer =
+    Arc<dyn Fn(BorrowedFd<'_>, u8, Translation) -> Result<(), DriverError> + Send + Sync>;
 
 /// The parts of a data plane that other threads use. Each is `None` if the data plane lacks it.
 #[derive(Clone, Default)]
@@ -135,7 +151,7 @@ pub struct DataplaneHandles {
     pub wireguard: Option<Arc<dyn Wireguard>>,
     /// Reads the state of the tunnel bypass.
     pub bypass: Option<BypassReader>,
-    /// Leads published ports to a server that listens only on its hostname.
+    /// Leads published ports to a server that does not listen on all addresses.
     pub steer: Option<Steer>,
 }
 

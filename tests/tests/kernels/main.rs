@@ -71,12 +71,13 @@ shoal network doctor
 "#;
 
 /// The host has a profile that denies `tac` everything. The second task's server listens only on
-/// its hostname, so that the kernel also verifies `steer_tc`.
+/// its hostname, so that the kernel also verifies the programs inside tasks.
 const WITH_APPARMOR: &str = r#"
 set -x
 export PATH=$PATH:/apparmor/sbin:/apparmor/usr/sbin
 mount -t securityfs securityfs /sys/kernel/security
 echo 'profile host /usr/bin/tac {}' | apparmor_parser --replace --skip-cache
+ip address add 2001:db8::1/64 dev eth0 nodad
 shoal daemon &
 until shoal info >/dev/null 2>&1; do sleep 1; done
 shoal init
@@ -88,7 +89,9 @@ shoal service create --quiet --name web --network back --publish 8080:8080 --ini
 until shoal task exec control.1 true; do sleep 1; done
 if shoal task exec control.1 tac /etc/passwd; then exit 1; fi
 shoal task exec web.1 tac /etc/passwd
-until curl --silent --fail --max-time 10 http://192.0.2.1:8080/; do sleep 1; done
+for host in 192.0.2.1 '[2001:db8::1]'; do
+    until curl --silent --fail --max-time 10 "http://$host:8080/"; do sleep 1; done
+done
 "#;
 
 /// Two nodes whose policies require ESP for each other's data path, and a task on the second. A

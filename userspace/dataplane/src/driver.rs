@@ -16,7 +16,7 @@ use shoal_routing::{DataplaneDriver, Detachment, Plan, TaskLink, TaskPort, Telle
 use tracing::warn;
 
 use crate::attach::clsact::clsact_handle;
-use crate::attach::{steer, xdp_judge};
+use crate::attach::{steer::Steerer, xdp_judge};
 use crate::bpf::traced::Loading;
 use crate::bpf::{kernel_release, sys};
 use crate::error::{Error, LoadError, chain};
@@ -162,7 +162,7 @@ impl DataplaneDriver for Dataplane {
             // The next comparison with the plan reports a map that cannot be written.
             let _ = settings.change(|it| (it.routes_digest, it.managed_at) = (digest, now));
         };
-        let handle = clsact_handle(&self.options);
+        let steerer = Steerer::new(self.pins.steering(), clsact_handle(&self.options));
         DataplaneHandles {
             probe_responses: Some(self.tables.probe_responses()),
             watchdog: Some(Arc::new(watchdog)),
@@ -170,8 +170,8 @@ impl DataplaneDriver for Dataplane {
             meter: Some(self.meter.clone()),
             wireguard: Some(self.wireguard.handle()),
             bypass: Some(self.bypass.reader()),
-            steer: Some(Arc::new(move |netns, interface, listener| {
-                Ok(steer::attach(netns, interface, listener, handle)?)
+            steer: Some(Arc::new(move |netns, interface, translation| {
+                Ok(steerer.attach(netns, interface, translation)?)
             })),
         }
     }
@@ -199,6 +199,7 @@ impl DataplaneDriver for Dataplane {
             floating: self.floating.reports(),
             nics: self.uplinks.with_xdp(|it| it.reports()),
             kernel_release: kernel_release::release(),
+            serves_ipv6: self.uplinks.serves_ipv6(),
             ..KernelReport::default()
         }
     }

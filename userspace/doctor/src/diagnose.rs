@@ -122,5 +122,6 @@ async fn with_leader(
 }
 
 fn or_ok(findings: Vec<Finding>, ok: Finding) -> Vec<Finding> {
-    if findings.is_empty() { vec![ok] } else { findings }
+    let is_well = !findings.iter().any(Finding::is_problem);
+    findings.into_iter().chain(is_well.then_some(ok)).collect()
 }

@@ -17,7 +17,7 @@ pub(crate) fn examine(state: &Snapshot, service: &Service) -> Vec<Finding> {
         return Vec::new();
     }
     let tasks = if service.mode().is_job() { job } else { replicas };
-    let checks = [update, stopped, tasks, running, connections];
+    let checks = [update, stopped, tasks, running, connections, hidden_clients];
     let mut findings = Vec::from_iter(checks.iter().filter_map(|check| check(state, service)));
     findings.extend(
         service.balancing().backends.iter().filter_map(|it| backend(state, service, &it.address)),
@@ -171,6 +171,20 @@ fn running(state: &Snapshot, service: &Service) -> Option<Finding> {
         (newest_error(state, all())?, all().filter(|it| it.error().is_some()).count());
     let message = format!("{count} of {} running tasks receive no traffic: {error}", all().count());
     Some(Area::Service.error(service.name(), message).fix(details(service)))
+}
+
+/// Servers that listen on one IP family, and do not see the addresses of clients of the other.
+fn hidden_clients(state: &Snapshot, service: &Service) -> Option<Finding> {
+    let statuses = || state.tasks(service).filter(|it| state.runs(it)).flat_map(|it| &it.status);
+    let message = if statuses().any(|it| it.nat64) {
+        "its server listens only on IPv4, so it sees IPv6 clients at pseudo addresses in 240.0.0.0/5"
+    } else if statuses().any(|it| it.nat46) {
+        "its server listens only on IPv6, so it sees IPv4 clients inside fd73:686f:616c:46::/96"
+    } else {
+        return None;
+    };
+    let remedy = "If it needs their real addresses, let it listen on both 0.0.0.0 and [::].";
+    Some(Area::Listener.ok(service.name(), message).fix(remedy))
 }
 
 fn backend(state: &Snapshot, service: &Service, address: &str) -> Option<Finding> {

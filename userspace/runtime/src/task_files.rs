@@ -54,6 +54,10 @@ struct StatusFile {
     reason: i32,
     #[serde(default)]
     closed_port: u32,
+    #[serde(default)]
+    nat64: bool,
+    #[serde(default)]
+    nat46: bool,
 }
 
 impl TaskFiles {
@@ -121,6 +125,8 @@ impl TaskFiles {
             condition: status.condition,
             reason: status.reason,
             closed_port: status.closed_port,
+            nat64: status.nat64,
+            nat46: status.nat46,
         };
         let json = serde_json::to_vec_pretty(&file).expect("plain fields have a JSON form");
         replace(&self.dir.join(task_id).join(STATUS), &json)
@@ -184,6 +190,8 @@ fn read_task(dir: &Path) -> io::Result<(Task, TaskStatus)> {
                 condition: file.condition,
                 reason: file.reason,
                 closed_port: file.closed_port,
+                nat64: file.nat64,
+                nat46: file.nat46,
             }
         }
         // Assigned, and the daemon went before its first step.
@@ -259,6 +267,8 @@ mod tests {
             condition: shoal_api::TaskCondition::Ejected.into(),
             reason: shoal_api::ErrorReason::OutOfMemory.into(),
             closed_port: 80,
+            nat64: true,
+            nat46: true,
         };
         files.put_status("t1", &status).unwrap();
         assert_eq!(files.load().unwrap(), [(task, status)]);

@@ -1,6 +1,6 @@
 //! MSS clamping. A server knows nothing of the tunnel, which its flow may take at any time.
 
-use crate::{Skb, wire::ip::Family, wire::layout::eth, wire::protocol::Protocol};
+use crate::{Rewritable, wire::ip::Family, wire::layout::eth, wire::protocol::Protocol};
 
 const TCP_HEADER: u32 = 20;
 /// Options that are read. Every common stack puts the MSS first.
@@ -13,7 +13,7 @@ const MSS: u8 = 2;
 ///
 /// * `segment` - the largest IP payload.
 #[inline(always)]
-pub(crate) fn clamp<F: Family, P: Skb>(packet: &mut P, segment: u32) -> bool {
+pub(crate) fn clamp<F: Family, P: Rewritable>(packet: &mut P, segment: u32) -> bool {
     let (start, limit) = (eth::BYTES + F::HEADER, segment.saturating_sub(TCP_HEADER));
     let (mut at, end) = (start + TCP_HEADER, start + F::tcp_header(packet));
     let mut option = packet.word(at);

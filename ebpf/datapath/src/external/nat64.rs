@@ -4,7 +4,7 @@
 //! Source: RFC 7915.
 
 use crate::{
-    Reason, Skb,
+    Reason, Rewritable,
     abi::Address,
     nat::rewrite::update_checksum,
     tunnel::outer::has_checksum,
@@ -26,7 +26,7 @@ struct Fields {
 
 /// Gives a packet of the family `F` a header of the other one.
 #[inline(always)]
-pub(super) fn translate<F: Family, P: Skb>(
+pub(super) fn translate<F: Family, P: Rewritable>(
     packet: &mut P,
     ends: [&Address; 2],
     ports: u32,
@@ -45,7 +45,7 @@ pub(super) fn translate<F: Family, P: Skb>(
 }
 
 #[inline(always)]
-fn replace_header<F: Family, G: Family, P: Skb>(
+fn replace_header<F: Family, G: Family, P: Rewritable>(
     packet: &mut P,
     ip: &Ip<F>,
     ends: [&Address; 2],

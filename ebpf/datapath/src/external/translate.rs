@@ -1,7 +1,7 @@
 //! Rewrites both ends of a packet between a forwarder and its server.
 
 use crate::{
-    Reason, Side, Skb,
+    Reason, Rewritable, Side, Skb,
     abi::Address,
     external::{mss, nat64},
     nat::rewrite::rewrite,
@@ -20,7 +20,7 @@ const IPV6_MIN_MTU: u32 = 1_280;
 ///
 /// * `mtu` - to which the MSS is clamped.
 #[inline(always)]
-pub(crate) fn translate<F: Family, P: Skb>(
+pub(crate) fn translate<F: Family, P: Rewritable>(
     packet: &mut P,
     ip: &Ip<F>,
     ([source, destination], ports): ([&Address; 2], u32),
@@ -58,7 +58,7 @@ pub(crate) fn exceeded_mtu<F: Family, P: Skb>(
 
 /// Makes an ICMP error come from the end of its flow: a router's address has no translation.
 #[inline(always)]
-fn disguise_router<F: Family, P: Skb>(packet: &mut P, ip: &Ip<F>) -> Option<()> {
+fn disguise_router<F: Family, P: Rewritable>(packet: &mut P, ip: &Ip<F>) -> Option<()> {
     let [router, _] = F::addresses(packet)?;
     if F::IS_IPV6 {
         let sum = packet.bytes_mut(F::TRANSPORT + icmp::CHECKSUM)?;

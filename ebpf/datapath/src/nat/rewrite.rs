@@ -6,7 +6,7 @@
 use core::hint::cold_path;
 
 use crate::{
-    Skb,
+    Rewritable,
     wire::checksum,
     wire::ip::{Coverage, Edit, Family, Ip, Side},
     wire::protocol::Protocol,
@@ -20,7 +20,7 @@ use crate::{
 ///   the frontend.
 /// * `ports` - both ports then.
 #[inline(always)]
-pub(crate) fn rewrite<F: Family, P: Skb>(
+pub(crate) fn rewrite<F: Family, P: Rewritable>(
     packet: &mut P,
     ip: &Ip<F>,
     side: Side,
@@ -77,7 +77,7 @@ pub(crate) fn rewrite<F: Family, P: Skb>(
 /// header, and is not inverted. A program cannot ask for that, but it sees in which direction the
 /// kernel applies the address. It then applies the ports itself, where they count.
 #[inline(always)]
-pub(crate) fn update_checksum<F: Family, P: Skb>(
+pub(crate) fn update_checksum<F: Family, P: Rewritable>(
     packet: &mut P,
     protocol: Protocol,
     of_address: u32,
@@ -101,6 +101,9 @@ pub(crate) fn update_checksum<F: Family, P: Skb>(
 }
 
 #[inline(always)]
-fn checksum_field<F: Family, P: Skb>(packet: &mut P, protocol: Protocol) -> Option<&mut [u8; 2]> {
+fn checksum_field<F: Family, P: Rewritable>(
+    packet: &mut P,
+    protocol: Protocol,
+) -> Option<&mut [u8; 2]> {
     packet.bytes_mut(F::checksum_at(protocol))
 }

@@ -2,8 +2,9 @@
 
 use shoal_datapath::{Action, abi::Address, wire::ip::unmapped};
 
-use super::context::{Skb, TEST};
+use super::test_bed::TEST;
 use crate::notes;
+use crate::socket_buffer::Skb;
 
 /// Words of the control block. What `ingress_tc` took out of a tunnel has VNI, remote address and
 /// number of segments there.

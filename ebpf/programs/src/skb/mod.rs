@@ -5,39 +5,36 @@
 //! control block, and what was decided is noted there besides being done. As the daemon loads the
 //! programs, the verifier removes those branches.
 
-mod context;
 mod control_block;
 mod route_lookup;
 mod socket_lookup;
+mod test_bed;
 mod tunnel_key;
 
 use aya_ebpf::{
-    EbpfContext as _,
     bindings::{
-        __sk_buff, BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_DECAP_L3_IPV6,
-        BPF_F_ADJ_ROOM_ENCAP_L2_ETH, BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6,
-        BPF_F_ADJ_ROOM_ENCAP_L4_UDP, BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_INGRESS, BPF_F_MARK_MANGLED_0,
-        BPF_F_PSEUDO_HDR, TC_ACT_SHOT, TC_ACT_UNSPEC,
+        BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_DECAP_L3_IPV6, BPF_F_ADJ_ROOM_ENCAP_L2_ETH,
+        BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6, BPF_F_ADJ_ROOM_ENCAP_L4_UDP,
+        BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_INGRESS, TC_ACT_SHOT, TC_ACT_UNSPEC,
         bpf_func_id::{BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_change_tail},
     },
     helpers::{
-        bpf_csum_update, bpf_l4_csum_replace, bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer,
-        bpf_set_hash, bpf_skb_adjust_room, bpf_skb_change_head, bpf_skb_change_proto,
-        bpf_skb_change_tail, bpf_skb_change_type, bpf_skb_load_bytes, bpf_skb_store_bytes,
+        bpf_redirect, bpf_redirect_neigh, bpf_redirect_peer, bpf_set_hash, bpf_skb_adjust_room,
+        bpf_skb_change_head, bpf_skb_change_tail, bpf_skb_change_type,
     },
     programs::TcContext,
 };
 use shoal_datapath::{
-    Action, NO_ROUTE, Packet, RouteQuery, Skb as _, Tunnel, Verdict,
+    Action, NO_ROUTE, Rewritable as _, RouteQuery, Skb as _, Tunnel, Verdict,
     abi::{Address, Config, OVERHEAD},
     tunnel::outer::overhead,
     wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6, mapped, unmapped},
-    wire::protocol::Protocol,
     wire::{layout::eth, packet::ethertype},
 };
 
-pub use self::context::{Skb, TEST};
+pub use self::test_bed::TEST;
 use self::{control_block::note, route_lookup::ask_routes};
+pub use crate::socket_buffer::Skb;
 use crate::{
     notes,
     opaque::is_zero,
@@ -141,54 +138,6 @@ impl Skb {
                 TC_ACT_SHOT
             }
         }
-    }
-
-    #[inline(always)]
-    fn skb(&self) -> *mut __sk_buff {
-        self.ctx.as_ptr().cast()
-    }
-}
-
-impl Packet for Skb {
-    #[inline(always)]
-    fn bytes<const N: usize>(&self, at: usize) -> Option<&[u8; N]> {
-        let start = self.ctx.data() + at;
-        if start + N > self.ctx.data_end() {
-            return None;
-        }
-        // SAFETY: the bytes lie before `data_end`, and the borrow ends before the packet changes.
-        Some(unsafe { &*(start as *const [u8; N]) })
-    }
-
-    #[inline(always)]
-    fn bytes_mut<const N: usize>(&mut self, at: usize) -> Option<&mut [u8; N]> {
-        let start = self.ctx.data() + at;
-        if start + N > self.ctx.data_end() {
-            return None;
-        }
-        // SAFETY: as above; the borrow is exclusive.
-        Some(unsafe { &mut *(start as *mut [u8; N]) })
-    }
-
-    #[inline(always)]
-    fn payload_byte(&self, at: usize) -> u8 {
-        shoal_datapath::Skb::word(self, at as u32 - 3) as u8
-    }
-
-    #[inline(always)]
-    fn holds(&self, bytes: u32) -> bool {
-        self.ctx.len() >= bytes
-    }
-
-    #[inline(always)]
-    fn length(&self) -> u32 {
-        self.ctx.len()
-    }
-
-    #[inline(always)]
-    fn interface(&self) -> u32 {
-        // SAFETY: the context is valid as long as the program runs.
-        unsafe { (*self.ctx.skb.skb).ifindex }
     }
 }
 
@@ -430,12 +379,6 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
-    fn change_family(&mut self, ethertype: u16) -> bool {
-        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
-        unsafe { bpf_skb_change_proto(self.skb(), ethertype.to_be(), 0) == 0 }
-    }
-
-    #[inline(always)]
     fn tunnel_route(&self, node: &Address, config: &Config) -> u32 {
         if TEST.load() == 1 {
             return self.noted(note::INTERFACE);
@@ -450,59 +393,9 @@ impl shoal_datapath::Skb for Skb {
     }
 
     #[inline(always)]
-    fn reach(&mut self, bytes: u32) {
-        let linear = (self.ctx.data_end() - self.ctx.data()) as u32;
-        if linear < self.ctx.len() && linear < bytes {
-            core::hint::cold_path();
-            // A failure leaves the packet short, which the datapath sees.
-            let _ = self.ctx.skb.pull_data(self.ctx.len().min(bytes));
-        }
-    }
-
-    #[inline(always)]
-    fn word(&self, at: u32) -> u32 {
-        let mut word = 0_u32;
-        // SAFETY: the helper checks the offset, and writes as many bytes as it is told.
-        let error = unsafe { bpf_skb_load_bytes(self.skb().cast(), at, (&raw mut word).cast(), 4) };
-        // An error is negative. A branch here would multiply the verifier's paths in a loop.
-        u32::from_be(word) | (error >> 32) as u32
-    }
-
-    #[inline(always)]
     fn resize(&mut self, bytes: u32) -> bool {
         // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
         is_done(BPF_FUNC_skb_change_tail, unsafe { bpf_skb_change_tail(self.skb(), bytes, 0) })
-    }
-
-    #[inline(always)]
-    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool {
-        // SAFETY: as above; the helper reads as many bytes as it is told.
-        unsafe { bpf_skb_store_bytes(self.skb(), at, bytes.as_ptr().cast(), N as u32, 0) == 0 }
-    }
-
-    #[inline(always)]
-    fn replace_address_sum<F: Family>(&mut self, protocol: Protocol, difference: u32) -> bool {
-        let flags = u64::from(BPF_F_PSEUDO_HDR) | mangled(protocol);
-        if !self.replace_sum::<F>(protocol, 0, difference, flags) {
-            return false;
-        }
-        if F::KEEPS_SUM {
-            // The helper takes the change out of the hardware's sum over the packet, as is right
-            // with IPv4 only; 6.16 has a flag against it.
-            self.add_to_packet_sum(difference);
-        }
-        true
-    }
-
-    #[inline(always)]
-    fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool {
-        self.replace_sum::<F>(protocol, from.to_be(), to.to_be(), 4 | mangled(protocol))
-    }
-
-    #[inline(always)]
-    fn add_to_packet_sum(&mut self, difference: u32) {
-        // SAFETY: the helper takes numbers. It fails where there is no such sum.
-        unsafe { bpf_csum_update(self.skb(), difference) };
     }
 
     #[inline(always)]
@@ -529,21 +422,6 @@ impl Skb {
     pub fn alias(&self) -> Self {
         Self { ctx: TcContext::new(self.skb()) }
     }
-
-    #[inline(always)]
-    fn replace_sum<F: Family>(
-        &mut self,
-        protocol: Protocol,
-        from: u32,
-        to: u32,
-        flags: u64,
-    ) -> bool {
-        let offset = F::checksum_at(protocol) as u32;
-        // SAFETY: no reference into the packet outlives the exclusive borrow of `self`.
-        unsafe {
-            bpf_l4_csum_replace(self.skb(), offset, u64::from(from), u64::from(to), flags) == 0
-        }
-    }
 }
 
 /// Whether a helper did what it was asked; a refusal is noted.
@@ -553,13 +431,4 @@ fn is_done(helper: u32, rc: i64) -> bool {
         notes::refused(helper, rc as i32);
     }
     rc == 0
-}
-
-/// UDP's checksum of zero means "none": it stays, and no computed one becomes it.
-#[inline(always)]
-fn mangled(protocol: Protocol) -> u64 {
-    match protocol {
-        Protocol::Tcp => 0,
-        Protocol::Udp => u64::from(BPF_F_MARK_MANGLED_0),
-    }
 }

@@ -7,8 +7,8 @@ use shoal_datapath::{
     wire::layout::{IP, ipv4, ipv6},
 };
 
-use super::context::Skb;
 use crate::routes::{FibLookup, address_link, has_other_routes};
+use crate::socket_buffer::Skb;
 
 impl Skb {
     /// A route lookup for the packet's addresses.

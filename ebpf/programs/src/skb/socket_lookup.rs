@@ -3,10 +3,7 @@
 use aya_ebpf::helpers::{bpf_sk_release, bpf_skc_lookup_tcp};
 use shoal_datapath::Packet as _;
 
-use super::context::Skb;
-
-/// `BPF_F_CURRENT_NETNS`.
-const CURRENT_NETNS: u64 = u64::MAX;
+use crate::socket_buffer::{CURRENT_NETNS, Skb};
 
 impl Skb {
     /// Whether a TCP socket matches the tuple of `N` bytes at this offset.

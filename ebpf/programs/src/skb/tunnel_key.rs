@@ -15,8 +15,8 @@ use shoal_datapath::{
     wire::ip::{is_mapped, mapped, unmapped},
 };
 
-use super::context::Skb;
 use super::is_done;
+use crate::socket_buffer::Skb;
 use crate::{opaque::opaque_ref, routes::words};
 
 /// `struct bpf_tunnel_key` from `vni` on. The padding aligns the other fields, which the compiler

@@ -140,6 +140,7 @@ impl Routes {
                 labels: self.labels_of(node),
                 keeps_clients: true,
                 searches: true,
+                serves_ipv6: node.serves_ipv6,
                 wireguard: wireguard_of(node),
                 ..self.settings.clone()
             };

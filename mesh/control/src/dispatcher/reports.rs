@@ -8,7 +8,7 @@
 
 use std::collections::VecDeque;
 
-use shoal_api::{Obstacle, Task, TaskState, TaskStatusUpdate};
+use shoal_api::{Obstacle, Task, TaskState, TaskStatus, TaskStatusUpdate};
 
 use crate::answer::WriteAnswer;
 use crate::draft::{BATCH_OBJECTS, Draft};
@@ -141,8 +141,11 @@ fn report_one(draft: &mut Draft<'_>, node_id: &str, update: &TaskStatusUpdate) -
     if status.state() == task.state() && !task.misplaced.is_empty() {
         known.clone_into(&mut status.err);
     }
-    let is_remark =
-        (runs || waits) && (status.err != known || status.condition() != task.condition());
+    let translates = |it: &TaskStatus| (it.nat64, it.nat46);
+    let is_remark = (runs || waits)
+        && (status.err != known
+            || status.condition() != task.condition()
+            || translates(&status) != task.status.as_ref().map(translates).unwrap_or_default());
     let is_news = status.state() > task.state() || (status.state() == task.state() && is_remark);
     if !theirs || !is_news || status.state() == TaskState::Shutdown && awaits_reboot(draft, task) {
         return false;

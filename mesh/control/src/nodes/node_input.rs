@@ -99,6 +99,8 @@ pub(crate) fn task_status(stated: &TaskStatus) -> TaskStatus {
         condition: stated.condition().into(),
         reason: stated.reason().into(),
         closed_port: stated.closed_port,
+        nat64: stated.nat64,
+        nat46: stated.nat46,
         obstacle: stated.obstacle().into(),
     }
 }

@@ -68,6 +68,13 @@ pub(crate) fn runs_xdp(draft: &mut Draft<'_>, node_id: &str, nics: Vec<String>) 
     }
 }
 
+/// Stores whether a node has an IPv6 address for published ports, if that has changed.
+pub(crate) fn serves_ipv6(draft: &mut Draft<'_>, node_id: &str, serves_ipv6: bool) {
+    if let Some(node) = draft.node(node_id).filter(|node| node.serves_ipv6 != serves_ipv6) {
+        draft.put(Node { serves_ipv6, ..Node::clone(node) });
+    }
+}
+
 /// Stores that a node has reported which of its members still run.
 pub(crate) fn has_checked_members(draft: &mut Draft<'_>, node_id: &str) {
     if let Some(node) = draft.node(node_id).filter(|node| node.has_unchecked_members()) {

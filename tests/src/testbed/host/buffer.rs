@@ -4,7 +4,7 @@ use shoal_datapath::abi::{Address, Config};
 use shoal_datapath::tunnel::outer::overhead;
 use shoal_datapath::wire::ip::{Family, V4, mapped, unmapped};
 use shoal_datapath::wire::protocol::Protocol;
-use shoal_datapath::{Frame, MacWords, Packet, RouteQuery, Skb, Tunnel};
+use shoal_datapath::{Frame, MacWords, Packet, Rewritable, RouteQuery, Skb, Tunnel};
 
 use crate::testbed::world::{INTERFACE, mac_words};
 use crate::testbed::{Case, Context, Hook};
@@ -107,6 +107,37 @@ impl Frame for Buffer {
     }
 
     fn note_tagged(&self, _macs: [MacWords; 2], _node: u16) {}
+}
+
+impl Rewritable for Buffer {
+    fn change_family(&mut self, ethertype: u16) -> bool {
+        let (removed, added) = if ethertype == V4::ETHERTYPE { (20, 0) } else { (0, 20) };
+        self.bytes.splice(14..14 + removed, vec![0; added]);
+        true
+    }
+
+    fn word(&self, at: u32) -> u32 {
+        let bytes = self.bytes.get(at as usize..).and_then(<[u8]>::first_chunk);
+        bytes.map_or(u32::MAX, |bytes| u32::from_be_bytes(*bytes))
+    }
+
+    fn reach(&mut self, _bytes: u32) {}
+
+    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool {
+        let place = self.bytes.get_mut(at as usize..at as usize + N);
+        place.map(|place| place.copy_from_slice(bytes)).is_some()
+    }
+
+    fn replace_address_sum<F: Family>(&mut self, protocol: Protocol, difference: u32) -> bool {
+        self.replace_sum::<F>(protocol, difference.into())
+    }
+
+    fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool {
+        let (from, to) = (from.to_be(), to.to_be());
+        self.replace_sum::<F>(protocol, u64::from(!from) + u64::from(to))
+    }
+
+    fn add_to_packet_sum(&mut self, _difference: u32) {}
 }
 
 impl Skb for Buffer {
@@ -223,12 +254,6 @@ impl Skb for Buffer {
         self.context.route
     }
 
-    fn change_family(&mut self, ethertype: u16) -> bool {
-        let (removed, added) = if ethertype == V4::ETHERTYPE { (20, 0) } else { (0, 20) };
-        self.bytes.splice(14..14 + removed, vec![0; added]);
-        true
-    }
-
     fn tunnel_route(&self, _node: &Address, _config: &Config) -> u32 {
         self.context.route
     }
@@ -238,35 +263,12 @@ impl Skb for Buffer {
         true
     }
 
-    fn word(&self, at: u32) -> u32 {
-        let bytes = self.bytes.get(at as usize..).and_then(<[u8]>::first_chunk);
-        bytes.map_or(u32::MAX, |bytes| u32::from_be_bytes(*bytes))
-    }
-
-    fn reach(&mut self, _bytes: u32) {}
-
     fn resize(&mut self, bytes: u32) -> bool {
         self.bytes.resize(bytes as usize, 0);
         true
     }
 
-    fn store<const N: usize>(&mut self, at: u32, bytes: &[u8; N]) -> bool {
-        let place = self.bytes.get_mut(at as usize..at as usize + N);
-        place.map(|place| place.copy_from_slice(bytes)).is_some()
-    }
-
-    fn replace_address_sum<F: Family>(&mut self, protocol: Protocol, difference: u32) -> bool {
-        self.replace_sum::<F>(protocol, difference.into())
-    }
-
-    fn add_to_packet_sum(&mut self, _difference: u32) {}
-
     fn has_tcp_socket<F: Family>(&self) -> bool {
         F::parse(self).is_ok_and(|ip| self.context.listener == Some(ip.destination_port))
-    }
-
-    fn replace_port_sum<F: Family>(&mut self, protocol: Protocol, from: u32, to: u32) -> bool {
-        let (from, to) = (from.to_be(), to.to_be());
-        self.replace_sum::<F>(protocol, u64::from(!from) + u64::from(to))
     }
 }

@@ -4,6 +4,8 @@ mod buffer;
 mod external;
 mod memory;
 mod node;
+#[cfg(test)]
+mod steering;
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::AtomicU64;

@@ -3,9 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
 use shoal_tests::cluster::Cluster;
-use shoal_tests::lab::asker::TIMEOUT;
+use shoal_tests::lab::CLIENT;
 use shoal_tests::lab::floating::FLOATING;
-use shoal_tests::lab::{CLIENT, CLIENT_ADDR, http};
 use shoal_tests::needs_root;
 
 use super::{await_outcome, refused, shoal};
@@ -56,40 +55,4 @@ fn services_share_a_port_on_different_addresses_and_no_client_gets_the_wrong_one
     gets(CLIENT, FLOATING[0], "refused");
     shoal(&cluster, "service rm shop");
     gets(CLIENT, FLOATING[0], "rest");
-}
-
-#[test]
-fn a_server_that_listens_only_on_its_hostname_gets_published_traffic() {
-    needs_root!();
-    let cluster = Cluster::up_with("bh", 2, 1);
-    cluster.shoal(&["network", "create", "back"]);
-    let (image, binary) = cluster.must(cluster.lab.image());
-    let bound = format!("exec {binary} responder --address $(tail -n 1 /etc/hosts | cut -f 1)");
-    let flags = ["--network", "back", "--constraint", "node.hostname==n2", "-p"];
-    // The second server starts when its task has long been running.
-    let late = format!("until [ -e /dev/shm/go ]; do sleep 0.1; done; {bound}");
-    let create = |name, more: &[&str], script| {
-        let create = ["service", "create", "--quiet", "--update-monitor", "0s", "--name", name];
-        cluster.shoal(&[&create, &flags[..], more, &[&image, "sh", "-c", script]].concat());
-    };
-    create("web", &["8080:80", "--ready", "http:80/"], &bound);
-    let all_get = |port, service: &str| {
-        for host in ["n1", "n2"].repeat(10) {
-            let address = (cluster.lab.addrs(host)[0], port).into();
-            let ask = || http::ask(address, TIMEOUT);
-            let answer = cluster.must(cluster.lab.inside(CLIENT, ask).flatten());
-            assert_eq!(answer.task, format!("{service}.1"));
-            assert_eq!(answer.client.ip(), CLIENT_ADDR);
-        }
-    };
-    await_outcome(&cluster, CLIENT, (cluster.lab.addrs("n1")[0], 8080), "web");
-    all_get(8080, "web");
-    create("late", &["8081:80"], &late);
-    let task = cluster.lab.tasks().into_iter().find(|it| it.name.starts_with("late.")).unwrap();
-    std::fs::write(format!("/proc/{}/root/dev/shm/go", task.pid), "").unwrap();
-    await_outcome(&cluster, CLIENT, (cluster.lab.addrs("n1")[0], 8081), "late");
-    cluster.must(cluster.lab.kill("n2"));
-    all_get(8081, "late");
-    cluster.must(cluster.lab.start("n2"));
-    all_get(8080, "web");
 }

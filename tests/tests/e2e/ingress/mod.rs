@@ -10,6 +10,7 @@ mod canary;
 mod external;
 mod floating;
 mod limits;
+mod listeners;
 mod screening;
 mod search;
 

@@ -20,6 +20,8 @@ pub(crate) struct Routes {
     pub(crate) own: u16,
     /// Whether messages for other nodes go through WireGuard.
     pub(crate) is_encrypted: bool,
+    /// Whether any node can have IPv6 clients.
+    pub(crate) serves_ipv6: bool,
     /// The other nodes whose kernels answer probes, by number.
     pub(crate) peers: BTreeMap<u16, Peer>,
     /// Their numbers, by address.
@@ -65,6 +67,7 @@ impl Routes {
             index: state.routes_index(),
             digest: state.routes_digest(),
             is_encrypted,
+            serves_ipv6: state.nodes().any(|node| node.serves_ipv6),
             frontends: Frontends::of(state),
             ..Self::default()
         };

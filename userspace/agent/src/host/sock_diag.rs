@@ -46,6 +46,11 @@ impl SockDiag {
         Ok(found.map(|it| Queue { port, waiting: it.recv_queue, backlog: it.send_queue }))
     }
 
+    /// Whether a socket would get a connection to an IPv6 address and port.
+    pub(crate) fn listens_at(&self, address: Ipv6Addr, port: u16) -> io::Result<bool> {
+        self.only_listens((address, port), (Ipv6Addr::UNSPECIFIED, 0))
+    }
+
     /// Whether a socket listens at `own`, and has no connection with `client`. IPv4 addresses are
     /// given in their mapped form.
     pub(crate) fn only_listens(

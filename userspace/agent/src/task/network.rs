@@ -1,10 +1,9 @@
 //! When a task gets its networks. [`crate::network`] decides which interfaces those are.
 
-use std::convert::Infallible;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, OptionFuture};
+use futures::stream::{self, BoxStream, Fuse, StreamExt as _};
 use shoal_api::Predefined;
 use shoal_dns::name_server::Registration;
 use shoal_dns::resolver;
@@ -17,7 +16,7 @@ use super::waiting::{RETRY, retry};
 use crate::dataplane::DataplaneError;
 use crate::handshakes;
 use crate::network::{self, NetworkError};
-use crate::traffic::Steering;
+use crate::traffic::{Steering, Translated};
 
 /// The attempts to attach a new task, before it is rejected.
 const ATTACH_TRIES: u32 = 4;
@@ -52,20 +51,20 @@ impl TaskLoop {
         }
     }
 
-    /// Leads the published ports to where the task's server listens now. The returned future does
-    /// the same for a server that listens later, and never ends.
-    pub(super) async fn steer(&mut self) -> BoxFuture<'static, Infallible> {
-        let mut later = None;
-        if let Some(mut steering) = Steering::new(&self.task, self.context.steer.as_ref())
+    /// Leads the published ports to where the task's servers listen now. The returned stream does
+    /// the same for those that listen later.
+    pub(super) async fn steer(&mut self) -> Fuse<BoxStream<'static, Translated>> {
+        let (steer, routes) = (self.context.steer.as_ref(), self.context.dataplane.routes.clone());
+        let mut looks = stream::empty().boxed().fuse();
+        if let Some(steering) = Steering::new(&self.task, self.status.pid, steer, routes)
             && let Ok(netns) = self.controller.netns().await
-            && !steering.look(&netns).await
         {
-            later = Some(steering.run(netns));
+            looks = steering.run(netns).fuse();
         }
-        Box::pin(async move {
-            OptionFuture::from(later).await;
-            std::future::pending().await
-        })
+        if let Some(translated) = looks.next().await {
+            self.report_translated(&translated);
+        }
+        looks
     }
 
     /// Attaches a running task again, however long that takes. Registers it with the name server,

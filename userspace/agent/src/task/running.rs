@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
+use futures::StreamExt as _;
 use shoal_api::TaskStatus;
 use shoal_runtime::health::{Monitor, Unhealthy};
 use shoal_runtime::{Controller, Exit, RunState};
@@ -137,7 +138,7 @@ impl TaskLoop {
                     // The interface may be a new one.
                     steering = self.steer().await;
                 }
-                never = &mut steering => match never {},
+                Some(translated) = steering.next() => self.report_translated(&translated),
                 Ok(()) = self.paths.changed(), if !attaching => {
                     let netns = self.controller.netns().await.ok();
                     attaching = netns.is_some();

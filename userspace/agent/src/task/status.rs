@@ -6,7 +6,7 @@ use shoal_runtime::Exit;
 use shoal_runtime::observations::now_ns;
 
 use super::context::TaskLoop;
-use crate::traffic::Findings;
+use crate::traffic::{Findings, Translated};
 
 /// How a task ends.
 #[derive(Clone, Default)]
@@ -86,6 +86,13 @@ impl TaskLoop {
         });
     }
 
+    /// Reports whether a server of the task does not see the real addresses of some clients.
+    pub(super) fn report_translated(&mut self, &Translated { nat64, nat46 }: &Translated) {
+        if (nat64, nat46) != (self.status.nat64, self.status.nat46) {
+            self.set_status(TaskStatus { nat64, nat46, ..self.status.clone() });
+        }
+    }
+
     /// Reports what the task waits for. An empty `err` ends the wait.
     pub(super) fn report_wait(&mut self, err: String) {
         if err == self.status.err {
@@ -116,6 +123,8 @@ impl TaskLoop {
             container_id: if is_prepared { self.controller.container_id() } else { String::new() },
             err: failure.message,
             reason: failure.reason.into(),
+            nat64: self.status.nat64,
+            nat46: self.status.nat46,
             ..TaskStatus::default()
         });
     }

@@ -30,7 +30,7 @@ pub(super) struct Listeners {
 
 /// Returns the target ports that are watched. A server may open and close those of a range for each
 /// call, so they are left out.
-pub(super) fn published_tcp(ports: &[PortConfig]) -> impl Iterator<Item = u16> {
+fn published_tcp(ports: &[PortConfig]) -> impl Iterator<Item = u16> {
     let ports = ports.iter().filter(|it| it.protocol() == Protocol::Tcp && it.ports() == 1);
     ports.filter_map(|it| u16::try_from(it.target_port).ok()).take(PORTS_MAX)
 }

@@ -8,7 +8,7 @@ mod ready_check;
 mod steering;
 mod syn_probe;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(crate) use self::findings::Findings;
 use self::listeners::Listeners;
 use self::outliers::OutlierMonitor;
 use self::ready_check::ReadyCheck;
-pub(crate) use self::steering::Steering;
+pub(crate) use self::steering::{Steering, Translated};
 use crate::dataplane::Routes;
 use crate::peers::Peers;
 use crate::readiness;
@@ -96,7 +96,10 @@ impl Monitors {
         }
         let address = address(task).unwrap_or(Ipv4Addr::LOCALHOST);
         let check = ReadyCheck::of(task, address.into(), Some(netns));
-        let others = overlay_addresses(task).into_iter().map(IpAddr::V4).chain(address6(task));
+        let others = overlay_addresses(task)
+            .into_iter()
+            .map(IpAddr::V4)
+            .chain(address6(task).map(IpAddr::V6));
         match check.map(|check| check.with_fallbacks(others)) {
             Some(check) => self.running.push(Box::pin(check.run(self.findings.clone()))),
             None => self.findings.send_modify(|it| it.is_unchecked = false),
@@ -158,7 +161,7 @@ fn address(task: &Task) -> Option<Ipv4Addr> {
 }
 
 /// Returns the task's IPv6 address on the same network as [`address`].
-fn address6(task: &Task) -> Option<IpAddr> {
+fn address6(task: &Task) -> Option<Ipv6Addr> {
     let attachment = task.attachments.iter().min_by_key(|it| it.vni != 0)?;
     attachment.address6.split('/').next()?.parse().ok()
 }

@@ -1,82 +1,174 @@
-//! Leads a task's published TCP ports to a server that listens only on its hostname's address.
+//! Finds out where a task's servers listen, and has the published ports translated to there.
 //!
-//! That address is on an overlay network, and published ports arrive on the ingress network. Other
-//! tasks get no program for this, so their packets cost nothing more.
+//! Published ports lead to the task's ingress address of the client's IP family. A task whose
+//! servers listen on both gets no program, and neither does one on `0.0.0.0` in a cluster without
+//! IPv6 addresses. Their packets cost nothing more.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
-use shoal_api::Task;
-use shoal_routing::driver::Steer;
+use futures::stream::{self, BoxStream, StreamExt as _};
+use shoal_api::{PortConfig, Protocol, Task};
+use shoal_routing::driver::{Steer, Translation};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 
-use super::listeners::published_tcp;
-use super::{address, overlay_addresses};
+use super::{address, address6, overlay_addresses};
+use crate::dataplane::Routes;
 use crate::host::sock_diag::SockDiag;
-use crate::network;
+use crate::{network, readiness};
 
-/// The delay between two looks for a server that does not listen yet.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The first and the longest delay between two looks. No event tells of a new listener.
+const INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+/// The delay after an error. Each attempt may cost a run of the verifier.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A task that has published TCP ports and an overlay network.
+/// Where the servers of a task listen, other than at both of its ingress addresses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Listening {
+    /// A server listens only at this overlay address.
+    hostname: Option<Ipv4Addr>,
+    only_ipv4: bool,
+    only_ipv6: bool,
+    /// A published port has no server yet.
+    is_incomplete: bool,
+}
+
+/// What a task's status says of its translations.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Translated {
+    pub(crate) nat64: bool,
+    pub(crate) nat46: bool,
+}
+
+/// A task that has published ports.
 pub(crate) struct Steering {
     task_id: String,
     steer: Steer,
-    /// The number of its interface on the ingress network, and its address there.
-    ingress: (u8, Ipv4Addr),
+    routes: watch::Receiver<Arc<Routes>>,
+    pid: u32,
+    ports: Vec<PortConfig>,
+    /// The number of its interface on the ingress network, and its addresses there.
+    ingress: (u8, Ipv4Addr, Option<Ipv6Addr>),
     overlays: Vec<Ipv4Addr>,
-    /// The ports for which no listener has been found yet.
-    ports: Vec<u16>,
+    attached: Vec<Translation>,
 }
 
 impl Steering {
-    pub(crate) fn new(task: &Task, steer: Option<&Steer>) -> Option<Self> {
-        let (overlays, ports) =
-            (overlay_addresses(task), Vec::from_iter(published_tcp(&task.ports)));
-        let ingress = (network::ingress_interface(task)?, address(task)?);
-        let steer = steer.filter(|_| !overlays.is_empty() && !ports.is_empty())?.clone();
-        Some(Self { task_id: task.id.clone(), steer, ingress, overlays, ports })
+    pub(crate) fn new(
+        task: &Task,
+        pid: u32,
+        steer: Option<&Steer>,
+        routes: watch::Receiver<Arc<Routes>>,
+    ) -> Option<Self> {
+        let ingress = (network::ingress_interface(task)?, address(task)?, address6(task));
+        let steer = steer.filter(|_| !task.ports.is_empty())?.clone();
+        let (task_id, ports, overlays) =
+            (task.id.clone(), task.ports.clone(), overlay_addresses(task));
+        Some(Self { task_id, steer, routes, pid, ports, ingress, overlays, attached: Vec::new() })
     }
 
-    /// Looks for the listeners once. Returns whether every port has been found.
-    pub(crate) async fn look(&mut self, netns: &OwnedFd) -> bool {
-        if let Err(error) = self.try_look(netns).await {
-            tracing::warn!(task.id = %self.task_id, %error, "published ports cannot reach a server that listens only on its hostname");
-            self.ports.clear();
-        }
-        self.ports.is_empty()
+    /// Looks at once, and again until all is settled. Each look yields what is translated then.
+    pub(crate) fn run(self, netns: OwnedFd) -> BoxStream<'static, Translated> {
+        let begun = (self, Arc::new(netns), None, INTERVALS.0);
+        let looks = stream::unfold(begun, |(mut this, netns, last, delay)| async move {
+            match last {
+                None => {}
+                Some(Next::Look) => sleep(delay).await,
+                Some(Next::Retry) => sleep(RETRY_INTERVAL).await,
+                Some(Next::AwaitIpv6) => {
+                    drop(this.routes.wait_for(|it| it.serves_ipv6).await.ok()?);
+                }
+                Some(Next::End) => return None,
+            }
+            let (translated, next) = match this.look(&netns, last.is_none()).await {
+                Ok(done) => done,
+                Err(error) => {
+                    tracing::warn!(task.id = %this.task_id, %error, "cannot lead published ports to where the task listens; trying again");
+                    (Translated::default(), Next::Retry)
+                }
+            };
+            let delay = if last.is_some() { INTERVALS.1.min(delay * 2) } else { delay };
+            Some((translated, (this, netns, Some(next), delay)))
+        });
+        looks.boxed()
     }
 
-    /// Looks until every port has been found.
-    pub(crate) async fn run(mut self, netns: OwnedFd) {
-        while !self.look(&netns).await {
-            tokio::time::sleep(INTERVAL).await;
+    async fn look(
+        &mut self,
+        netns: &Arc<OwnedFd>,
+        is_first: bool,
+    ) -> io::Result<(Translated, Next)> {
+        let (found, (interface, own, ipv6)) = (self.listening(netns)?, self.ingress);
+        let nat64 = found.only_ipv4 && self.routes.borrow().serves_ipv6;
+        let (hostname, ipv6) = (found.hostname, ipv6.filter(|_| found.only_ipv6));
+        let of_ipv4 = hostname.is_some() || ipv6.is_some();
+        let wanted = [
+            of_ipv4.then_some(Translation::Ipv4Clients { own, hostname, ipv6 }),
+            nat64.then_some(Translation::Nat64),
+        ];
+        for translation in wanted.into_iter().flatten() {
+            if !self.attached.contains(&translation) {
+                let (steer, netns) = (self.steer.clone(), Arc::clone(netns));
+                let attach = move || steer(netns.as_fd(), interface, translation);
+                spawn_blocking(attach).await?.map_err(io::Error::other)?;
+                self.attached.push(translation);
+            }
         }
+        // A server that has opened one family may be about to open the other.
+        let is_early = is_first && (found.only_ipv4 || found.only_ipv6);
+        let next = match () {
+            () if found.is_incomplete || is_early => Next::Look,
+            () if found.only_ipv4 && !nat64 => Next::AwaitIpv6,
+            () => Next::End,
+        };
+        Ok((Translated { nat64, nat46: found.only_ipv6 }, next))
     }
 
-    async fn try_look(&mut self, netns: &OwnedFd) -> io::Result<()> {
-        if self.ports.is_empty() {
-            return Ok(());
+    fn listening(&self, netns: &OwnedFd) -> io::Result<Listening> {
+        let (tcp, (_, own, own6)) = (SockDiag::open(netns)?, self.ingress);
+        let has_udp = self.ports.iter().any(|it| it.protocol() == Protocol::Udp);
+        let udp =
+            if has_udp { readiness::listeners(self.pid, Protocol::Udp) } else { BTreeSet::new() };
+        let mut found = Listening::default();
+        for published in &self.ports {
+            let port = u16::try_from(published.target_port).map_err(io::Error::other)?;
+            let listens = |address: IpAddr| match (published.protocol(), address) {
+                (Protocol::Tcp, IpAddr::V4(it)) => Ok(tcp.listener(it, port)?.is_some()),
+                (Protocol::Tcp, IpAddr::V6(it)) => tcp.listens_at(it, port),
+                // The table does not say whether a socket on `::` refuses IPv4, and few do.
+                (Protocol::Udp, _) => Ok(udp.iter().any(|&(it, other)| {
+                    let is_wildcard = it.is_unspecified() && (it.is_ipv6() || address.is_ipv4());
+                    other == u32::from(port) && (is_wildcard || it.to_canonical() == address)
+                })),
+            };
+            // The overlays come first: a server that binds all addresses between two lookups must
+            // not seem to have only an overlay address.
+            let overlay = self.overlays.iter().find(|it| listens((**it).into()).unwrap_or(false));
+            let ipv6 = own6.map(|it| listens(it.into())).transpose()?;
+            let (at_own, at_overlay) = (listens(own.into())?, overlay.is_some());
+            found.hostname = found.hostname.or_else(|| overlay.copied().filter(|_| !at_own));
+            found.only_ipv4 |= (at_own || at_overlay) && ipv6 == Some(false);
+            found.only_ipv6 |= !(at_own || at_overlay) && ipv6 == Some(true);
+            // A server may open the ports of a range only for each call.
+            found.is_incomplete |=
+                !(at_own || at_overlay || ipv6 == Some(true)) && published.ports() == 1;
         }
-        let (sockets, (interface, own)) = (SockDiag::open(netns)?, self.ingress);
-        let listens = |address, port| sockets.listener(address, port).is_ok_and(|it| it.is_some());
-        // The overlay comes first: a server that binds all addresses between the two lookups must
-        // not seem to have only that one.
-        let on_overlay = |port| self.overlays.iter().copied().find(|it| listens(*it, port));
-        let found = self.ports.iter().map(|port| (*port, on_overlay(*port), listens(own, *port)));
-        let found = Vec::from_iter(found);
-        if let Some(listener) =
-            found.iter().find_map(|(_, other, is_own)| other.filter(|_| !is_own))
-        {
-            let (steer, netns) = (self.steer.clone(), netns.try_clone()?);
-            let steered = spawn_blocking(move || steer(netns.as_fd(), interface, listener)).await?;
-            steered.map_err(io::Error::other)?;
-            // The program serves every port of that address.
-            self.ports.clear();
-        }
-        self.ports.retain(|port| !found.iter().any(|(other, _, is_own)| other == port && *is_own));
-        Ok(())
+        Ok(found)
     }
+}
+
+/// What follows a look.
+#[derive(Clone, Copy)]
+enum Next {
+    Look,
+    Retry,
+    /// A server listens only on IPv4, but no node has an IPv6 address yet.
+    AwaitIpv6,
+    End,
 }

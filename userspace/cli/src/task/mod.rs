@@ -271,8 +271,13 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
         let service = names.services.get(task.service_id.as_str());
         let is_canary = service.is_some_and(|service| service.is_canary(task));
         let is_stopped = !is_older && service.is_some_and(|it| it.is_slot_stopped(task.slot));
-        let marks =
-            [is_canary.then_some("canary"), is_stopped.then_some("stopped"), task.traffic()];
+        let marks = [
+            is_canary.then_some("canary"),
+            is_stopped.then_some("stopped"),
+            task.traffic(),
+            status.nat64.then_some("NAT64"),
+            status.nat46.then_some("NAT46"),
+        ];
         let marks = Vec::from_iter(marks.into_iter().flatten());
         let mark =
             if marks.is_empty() { String::new() } else { format!(" ({})", marks.join(", ")) };
@@ -299,6 +304,8 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
             ("Stopped", is_stopped.into()),
             ("Traffic", task.traffic().unwrap_or_default().into()),
             ("Backend", task.external_backend().unwrap_or_default().into()),
+            ("NAT64", status.nat64.into()),
+            ("NAT46", status.nat46.into()),
             ("PID", status.pid.into()),
         ];
         listing.push(&task.id, cells, extra);

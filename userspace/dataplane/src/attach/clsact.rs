@@ -34,15 +34,24 @@ pub(crate) fn attach_clsact(
     (interface, side): (u32, TcAttachType),
     handle: TcHandle,
 ) -> Result<bool, Cause> {
+    attach_clsact_at(program, (interface, side), (PRIORITY, handle))
+}
+
+/// The same for one of several filters of ours. Those of a lower priority run first.
+pub(crate) fn attach_clsact_at(
+    program: &mut SchedClassifier,
+    (interface, side): (u32, TcAttachType),
+    (priority, handle): (u16, TcHandle),
+) -> Result<bool, Cause> {
     // There may be one already, ours or another's; both are right.
     if let Err(error) = tc::qdisc_add_clsact(interface) {
         debug!(%error, interface, "clsact");
     }
-    let held = SchedClassifierLink::attached(interface, side.into(), PRIORITY, handle, None)?;
+    let held = SchedClassifierLink::attached(interface, side.into(), priority, handle, None)?;
     let (id, new) = match program.attach_to_link(held) {
         Ok(id) => (id, false),
         Err(_) => {
-            let options = NlOptions { priority: PRIORITY, handle, classid: None };
+            let options = NlOptions { priority, handle, classid: None };
             (program.attach(interface, TcAttach::Netlink { parent: side.into(), options })?, true)
         }
     };

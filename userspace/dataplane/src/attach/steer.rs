@@ -1,43 +1,115 @@
-//! Attaches `steer_tc` inside a task whose server listens only on an overlay address.
+//! Attaches the [programs inside tasks](shoal_datapath::steering).
 //!
-//! The program is a clsact filter, so it outlives the daemon and goes with the task's interface.
+//! They are clsact filters, so they outlive the daemon and go with the task's interface. The maps
+//! of NAT64 are pinned, so that the next daemon can replace its programs under open connections.
 
 use std::error::Error as StdError;
-use std::net::Ipv4Addr;
+use std::fs;
 use std::os::fd::BorrowedFd;
+use std::path::PathBuf;
 
-use aya::EbpfLoader;
 use aya::programs::tc::TcHandle;
 use aya::programs::{SchedClassifier, TcAttachType};
+use aya::{Ebpf, EbpfLoader};
 use nix::net::if_::if_nametoindex;
+use parking_lot::Mutex;
+use shoal_datapath::steering::ipv4_clients::TaskAddresses;
+use shoal_routing::driver::Translation;
 
-use crate::attach::clsact::attach_clsact;
+use crate::attach::clsact::{PRIORITY, attach_clsact_at};
 use crate::bpf::sys;
 use crate::error::Error;
 
 static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/steer.o"));
-const PROGRAM: &str = "steer_tc";
+const RECENT: &str = "NAT64_RECENT";
+const SOCKETS: &str = "NAT64_SOCKETS";
 
-/// * `interface` - the number of the task's interface on the ingress network.
-pub(crate) fn attach(
-    netns: BorrowedFd<'_>,
-    interface: u8,
-    listener: Ipv4Addr,
+/// A pair of programs, each with its side and priority.
+type Pair = [(&'static str, TcAttachType, u16); 2];
+
+/// The way out comes first, so that no response lacks its translation. NAT64 is the outer pair: its
+/// IPv4 packets may go on to the task's hostname.
+const NAT64: Pair = [
+    ("nat64_out_tc", TcAttachType::Egress, PRIORITY + 1),
+    ("nat64_in_tc", TcAttachType::Ingress, PRIORITY),
+];
+const IPV4_CLIENTS: Pair = [
+    ("steer_out_tc", TcAttachType::Egress, PRIORITY),
+    ("steer_in_tc", TcAttachType::Ingress, PRIORITY + 1),
+];
+
+type Cause = Box<dyn StdError + Send + Sync>;
+
+pub(crate) struct Steerer {
+    pins: PathBuf,
     handle: TcHandle,
-) -> Result<(), Error> {
-    let interface = format!("eth{interface}");
-    let attach = || -> Result<(), Box<dyn StdError + Send + Sync>> {
-        let listener = u32::from_ne_bytes(listener.octets());
-        let mut ebpf =
-            EbpfLoader::new().override_global("LISTENER", &listener, true).load(OBJECT)?;
-        let missing = Error::Object { what: "program", name: PROGRAM };
-        let program: &mut SchedClassifier = ebpf.program_mut(PROGRAM).ok_or(missing)?.try_into()?;
-        program.load()?;
-        let inside = || {
-            let index = if_nametoindex(interface.as_str())?;
-            Ok(attach_clsact(program, (index, TcAttachType::Ingress), handle))
+    /// All tasks share these programs, which are loaded for the first that needs them.
+    nat64: Mutex<Option<Ebpf>>,
+}
+
+impl Steerer {
+    pub(crate) const fn new(pins: PathBuf, handle: TcHandle) -> Self {
+        Self { pins, handle, nat64: Mutex::new(None) }
+    }
+
+    /// * `interface` - the number of the task's interface on the ingress network.
+    pub(crate) fn attach(
+        &self,
+        netns: BorrowedFd<'_>,
+        interface: u8,
+        translation: Translation,
+    ) -> Result<(), Error> {
+        let interface = format!("eth{interface}");
+        let pair = if translation == Translation::Nat64 { NAT64 } else { IPV4_CLIENTS };
+        let attach = |ebpf: &mut Ebpf| {
+            sys::in_netns(netns, || {
+                let index = if_nametoindex(interface.as_str())?;
+                Ok(pair.into_iter().try_for_each(|(name, side, priority)| {
+                    let place = (priority, self.handle);
+                    attach_clsact_at(program(ebpf, name)?, (index, side), place).map(drop)
+                }))
+            })?
         };
-        sys::in_netns(netns, inside)?.map(drop)
-    };
-    attach().map_err(|cause| Error::Attach { program: PROGRAM, interface, cause })
+        let attached = || -> Result<(), Cause> {
+            let Translation::Ipv4Clients { own, hostname, ipv6 } = translation else {
+                let mut shared = self.nat64.lock();
+                let ebpf = shared.take().map_or_else(|| self.load_nat64(), Ok)?;
+                return attach(shared.insert(ebpf));
+            };
+            let addresses = TaskAddresses {
+                ipv6: ipv6.map(|it| it.octets()).unwrap_or_default(),
+                ipv4: own.into(),
+                hostname: hostname.map(u32::from).unwrap_or_default(),
+            };
+            let mut loader = EbpfLoader::new();
+            // These programs use no map.
+            loader.override_global("ADDRESSES", &addresses, true).map_max_entries(RECENT, 1);
+            attach(&mut load(&mut loader, pair)?)
+        };
+        attached().map_err(|cause| Error::Attach { program: pair[1].0, interface, cause })
+    }
+
+    fn load_nat64(&self) -> Result<Ebpf, Cause> {
+        // The boot ID is random, unknown to clients, and lasts as long as any task does.
+        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.replace('-', "");
+        let secret = u64::from_str_radix(boot_id.get(16..32).unwrap_or_default(), 16)?;
+        fs::create_dir_all(&self.pins)?;
+        let mut loader = EbpfLoader::new();
+        for map in [RECENT, SOCKETS] {
+            loader.map_pin_path(map, self.pins.join(map));
+        }
+        load(loader.override_global("SECRET", &secret, true), NAT64)
+    }
+}
+
+fn load(loader: &mut EbpfLoader<'_>, pair: Pair) -> Result<Ebpf, Cause> {
+    let mut ebpf = loader.load(OBJECT)?;
+    for (name, ..) in pair {
+        program(&mut ebpf, name)?.load()?;
+    }
+    Ok(ebpf)
+}
+
+fn program<'e>(ebpf: &'e mut Ebpf, name: &'static str) -> Result<&'e mut SchedClassifier, Cause> {
+    Ok(ebpf.program_mut(name).ok_or(Error::Object { what: "program", name })?.try_into()?)
 }

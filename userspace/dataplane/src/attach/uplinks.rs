@@ -300,6 +300,10 @@ impl Uplinks {
             && held.settings.read()?.encryption & SENDS_ENCRYPTED == 0)
     }
 
+    pub(crate) fn serves_ipv6(&self) -> bool {
+        self.held.lock().addresses.serves_ipv6()
+    }
+
     pub(crate) fn data_path_index(&self) -> u32 {
         self.held.lock().data_path.index
     }

@@ -1,10 +1,10 @@
 //! Pins in bpffs, which keep maps, programs and links while no process holds them.
 //!
-//! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, `xdp-root/NAME`, and a directory for
-//! each setting of the host's that was changed, so that whoever unloads puts it back: see
-//! [`offloads`](crate::attach::offloads) and [`loopback`](crate::host::loopback). The maps of
-//! another release are put aside as `maps-old` until the first plan has filled the new ones: see
-//! [`Pins::put_aside`].
+//! `maps/NAME`, `programs/BUILD/NAME`, `links/NAME-IFINDEX`, `xdp-root/NAME`, `steering/NAME`, and
+//! a directory for each setting of the host's that was changed, so that whoever unloads puts it
+//! back: see [`offloads`](crate::attach::offloads) and [`loopback`](crate::host::loopback). The
+//! maps of another release are put aside as `maps-old` until the first plan has filled the new
+//! ones: see [`Pins::put_aside`].
 
 use std::fs;
 use std::io;
@@ -66,6 +66,11 @@ impl Pins {
 
     pub(crate) fn xdp_root(&self) -> PathBuf {
         self.dir.join("xdp-root")
+    }
+
+    /// The maps of the programs inside tasks. They do not change with the ABI of the other maps.
+    pub(crate) fn steering(&self) -> PathBuf {
+        self.dir.join("steering")
     }
 
     pub(crate) fn remove_xdp_root(&self) -> Result<(), Error> {
@@ -187,7 +192,9 @@ impl Pins {
         for link in self.link_names()?.iter().filter(|it| !it.starts_with(name)) {
             self.remove_link(link)?;
         }
-        [self.programs(), self.maps(), self.old_maps()].iter().try_for_each(|dir| remove_dir(dir))
+        [self.programs(), self.maps(), self.old_maps(), self.steering()]
+            .iter()
+            .try_for_each(|dir| remove_dir(dir))
     }
 
     /// Removes everything, and the mount if it is our own.
@@ -195,7 +202,14 @@ impl Pins {
         for link in self.link_names()? {
             self.remove_link(&link)?;
         }
-        for dir in [self.links(), self.xdp_root(), self.programs(), self.maps(), self.old_maps()] {
+        for dir in [
+            self.links(),
+            self.xdp_root(),
+            self.programs(),
+            self.maps(),
+            self.old_maps(),
+            self.steering(),
+        ] {
             remove_dir(&dir)?;
         }
         // Of interfaces that are gone.

@@ -83,6 +83,12 @@ impl Addresses {
         self.map.get(&address_bytes(self.data_path), 0).unwrap_or_default()
     }
 
+    /// Whether other hosts can reach published ports at an IPv6 address.
+    pub(crate) fn serves_ipv6(&self) -> bool {
+        let served = self.map.iter().flatten().filter(|(_, flags)| flags & SERVES != 0);
+        served.map(|(address, _)| ip(&address)).any(|it| it.is_ipv6() && !it.is_loopback())
+    }
+
     /// Makes the maps equal to what the host has now.
     ///
     /// * `uplinks` - their [flags](Uplink::flags), by index.

@@ -273,6 +273,14 @@ impl<P: Platform> Leader<P> {
                         let nics = kernel.xdp_nics().map(str::to_owned).collect();
                         self.inputs.push(Input::Xdp { caller: caller.clone(), nics });
                     }
+                    if let Some(kernel) = kernel.as_ref().filter(|it| !it.is_detached())
+                        && store
+                            .node(&caller)
+                            .is_some_and(|it| it.serves_ipv6 != kernel.serves_ipv6)
+                    {
+                        let (caller, serves) = (caller.clone(), kernel.serves_ipv6);
+                        self.inputs.push(Input::ServesIpv6 { caller, serves });
+                    }
                     kernel.into_iter().for_each(|kernel| self.kernels.heard(&caller, kernel));
                     let beat = Input::Heartbeat { session_id, caller, held_index, issuer_digest };
                     self.inputs.push(beat);
