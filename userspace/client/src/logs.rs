@@ -21,6 +21,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The most bytes of one line that are held back until the line is whole.
 const LINE_MAX: usize = 1 << 20;
+/// The most unfinished lines that are held back. The pieces of further ones pass as they are.
+const PENDING_MAX: usize = 64;
 
 /// Joins the pieces in which a long line is stored, so that the line gets only one prefix.
 #[derive(Default)]
@@ -42,7 +44,10 @@ impl Lines {
             }
             None => piece,
         };
-        if line.data.ends_with(b"\n") || line.data.len() >= LINE_MAX {
+        if line.data.ends_with(b"\n")
+            || line.data.len() >= LINE_MAX
+            || self.pending.len() >= PENDING_MAX
+        {
             return Some(line);
         }
         self.pending.insert(key, line);
@@ -161,5 +166,10 @@ mod tests {
         assert_eq!(push("a", 4, &vec![b'x'; LINE_MAX - 1]), None);
         assert_eq!(push("a", 5, b"x"), Some((4, vec![b'x'; LINE_MAX])));
         assert_eq!(Vec::from_iter(lines.finish().map(|line| line.data)), [b"open"]);
+        let unfinished = (0..=PENDING_MAX).map(|task| LogMessage {
+            context: Some(LogContext { task_id: task.to_string(), ..LogContext::default() }),
+            ..LogMessage::default()
+        });
+        assert_eq!(unfinished.filter_map(|piece| lines.push(piece)).count(), 1);
     }
 }

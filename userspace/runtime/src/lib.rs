@@ -15,6 +15,7 @@ mod findings;
 pub mod health;
 pub mod host;
 pub mod host_servers;
+mod http;
 mod kernel_settings;
 mod mixed;
 pub mod native;

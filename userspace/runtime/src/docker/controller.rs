@@ -8,21 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, ContainerState,
-    ContainerStateStatusEnum as Status, HealthConfig, ImageInspect,
-};
+use bollard::models::{ContainerCreateBody, HealthConfig, ImageConfig};
 use shoal_api::{ContainerSpec, Task, template};
 use shoal_images::{HealthCheck, ImageError, Login, RunConfig};
 use shoal_shim::protocol::Uncover;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::engine::{EngineError, patiently, pid};
+use super::engine::{EngineError, patiently};
 use super::host::MOUNTING;
 use super::node::{CONTAINER, Docker, Node};
+use super::responses::{Container, State, Status};
 use super::starter::{self, Starter};
-use super::{image, image_volumes, spec};
+use super::{image, image_volumes, selinux, spec};
 use crate::container::files::{output, places};
 use crate::container::{self, etc};
 use crate::health;
@@ -73,16 +71,16 @@ impl DockerController {
         self.id = self.find().await?;
         let Some(id) = &self.id else { return Ok(RunState::Absent) };
         let found = self.node.engine.inspect(id).await?;
-        let state = found.and_then(|container| container.state).unwrap_or_default();
+        let state = found.map(|container| container.state).unwrap_or_default();
         Ok(match state.status {
-            None | Some(Status::EMPTY | Status::CREATED | Status::REMOVING) => RunState::Absent,
+            Status::Created | Status::Removing => RunState::Absent,
             // It waited for a daemon that has ended since, and has ended as well.
-            Some(_) if starter::waits(&self.dir) => match &self.starter {
+            _ if starter::waits(&self.dir) => match &self.starter {
                 Some(starter) => RunState::Created { pid: starter.pid },
                 None => RunState::Absent,
             },
-            Some(Status::EXITED | Status::DEAD) => RunState::Ended(exit(&state)),
-            Some(_) => RunState::Running { pid: pid(&state).unwrap_or_default() },
+            Status::Exited | Status::Dead => RunState::Ended(exit(&state)),
+            Status::Running => RunState::Running { pid: state.pid().unwrap_or_default() },
         })
     }
 
@@ -95,6 +93,10 @@ impl DockerController {
             .and_then(|()| fs::write(self.dir.join(spec::COVERED), ""))
             .and_then(|()| etc::write(&self.dir, &self.task, &self.container(), hostname))
             .and_then(|()| starter::install(&self.node.options.state_dir, &self.dir))
+            .map(|()| {
+                let mounted = [spec::COVERED, etc::HOSTS, etc::HOSTNAME, etc::RESOLV_CONF];
+                mounted.iter().for_each(|file| selinux::share(&self.dir.join(file)));
+            })
             .map_err(|error| ExecutorError(format!("write the container's files: {error}")))
     }
 
@@ -188,7 +190,7 @@ impl DockerController {
     fn fill_in(
         &self,
         body: &mut ContainerCreateBody,
-        image: ImageInspect,
+        image: ImageConfig,
     ) -> Result<(), ExecutorError> {
         let own = self.container();
         let image = config(image);
@@ -213,7 +215,7 @@ impl DockerController {
         let engine = &self.node.engine;
         let send = || async {
             let Some(id) = self.find().await? else { return Ok(()) };
-            let config = engine.inspect(&id).await?.and_then(|container| container.config);
+            let config = engine.inspect(&id).await?.map(|container| container.config);
             let own = config.and_then(|config| config.stop_signal).filter(|it| !it.is_empty());
             let own = own.as_deref().unwrap_or(STOP_SIGNAL);
             engine.signal(&id, signal.unwrap_or(own)).await
@@ -362,15 +364,16 @@ impl Runner for DockerRunner {
 
 /// Where the engine keeps what goes with a container: its own layer, its output, and the volumes
 /// that have no name of their user's.
-fn writes_to(container: &ContainerInspectResponse) -> Vec<PathBuf> {
-    let layer = container.graph_driver.as_ref().and_then(|driver| driver.data.get("UpperDir"));
-    let pid = container.state.as_ref().and_then(pid);
+fn writes_to(container: &Container) -> Vec<PathBuf> {
+    let layer =
+        container.graph_driver.as_ref().and_then(|driver| driver.data.as_ref()?.get("UpperDir"));
+    let pid = container.state.pid();
     let layer = layer.map(PathBuf::from).or_else(|| upper_layer(pid?));
     let output = container.log_path.as_ref().and_then(|path| Path::new(path).parent());
     layer.into_iter().chain(output.map(PathBuf::from)).chain(anonymous_volumes(container)).collect()
 }
 
-fn anonymous_volumes(container: &ContainerInspectResponse) -> impl Iterator<Item = PathBuf> {
+fn anonymous_volumes(container: &Container) -> impl Iterator<Item = PathBuf> {
     let volumes = container.mounts.iter().flatten().filter(|mount| {
         let name = mount.name.as_deref().unwrap_or_default();
         name.len() == VOLUME_ID && name.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -392,8 +395,7 @@ fn upper_layer(pid: u32) -> Option<PathBuf> {
 }
 
 /// What an image says of its tasks that the engine is not left to fill in.
-fn config(image: ImageInspect) -> RunConfig {
-    let config = image.config.unwrap_or_default();
+fn config(config: ImageConfig) -> RunConfig {
     RunConfig {
         entrypoint: config.entrypoint,
         cmd: config.cmd,
@@ -417,9 +419,8 @@ fn check(config: HealthConfig) -> HealthCheck {
 }
 
 /// How a container ended.
-fn exit(state: &ContainerState) -> Exit {
-    let code = state.exit_code.and_then(|code| i32::try_from(code).ok());
-    let error = state.error.clone().filter(|error| !error.is_empty());
+fn exit(state: &State) -> Exit {
+    let (code, error) = (state.exit_code, Some(&state.error).filter(|error| !error.is_empty()));
     let error = error.map(|error| format!("starting container failed: {error}"));
-    Exit { code, error, is_oom: state.oom_killed == Some(true) && code != Some(0) }
+    Exit { code, error, is_oom: state.is_oom_killed && code != Some(0) }
 }

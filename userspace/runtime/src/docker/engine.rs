@@ -13,22 +13,25 @@ use bollard::auth::DockerCredentials;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
 use bollard::exec::StartExecResults;
-use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, ContainerState, ContainerSummary, ExecConfig,
-    ImageInspect,
-};
+use bollard::models::{ContainerCreateBody, ExecConfig, ImageConfig};
 use bollard::query_parameters::{
-    CreateContainerOptions, CreateImageOptions, InspectImageOptions, KillContainerOptions,
-    ListContainersOptions, LogsOptions, RemoveContainerOptions, StartContainerOptions,
-    WaitContainerOptions,
+    CreateContainerOptions, CreateImageOptions, KillContainerOptions, LogsOptions,
+    RemoveContainerOptions, StartContainerOptions, WaitContainerOptions,
 };
 use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker as Client};
 use futures::stream::{BoxStream, StreamExt as _};
+use http_body_util::BodyExt as _;
+use hyper::{Request, header::HOST};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
 use shoal_images::Login;
 use shoal_loops::Backoff;
-use tokio::time::{Instant, sleep};
+use tokio::net::UnixStream;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::responses::{Container, Image, Listed};
+use crate::http::send;
 use crate::{ExecutorError, Ran};
 
 /// Label with the cluster's id.
@@ -145,14 +148,44 @@ impl Engine {
     /// The same, by the newest version that both sides know: answers to none at all may change
     /// their meaning with an engine's release.
     pub(super) async fn client(&self) -> Result<Client, EngineError> {
+        let (major, minor) = self.spoken().await?;
+        let spoken = ClientVersion { major_version: major as usize, minor_version: minor as usize };
+        Ok(self.connect(&spoken)?.with_request_modifier(with_readable_login))
+    }
+
+    async fn spoken(&self) -> Result<(u32, u32), EngineError> {
         let known = *self.api.lock();
         let api = match known {
             Some(api) => api,
             None => self.version().await?.1,
         };
-        let (major, minor) = api.min(SPOKEN);
-        let spoken = ClientVersion { major_version: major as usize, minor_version: minor as usize };
-        Ok(self.connect(&spoken)?.with_request_modifier(with_readable_login))
+        Ok(api.min(SPOKEN))
+    }
+
+    /// Reads a path into one of [our own types](super::responses). `None` means that it is missing.
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, EngineError> {
+        let (major, minor) = self.spoken().await?;
+        let refused = |message| EngineError::Refused { status: 0, message };
+        let request = Request::get(format!("/v{major}.{minor}{path}")).header(HOST, "docker");
+        let request = request.body(<_>::default()).map_err(|it| refused(it.to_string()))?;
+        let exchange = async {
+            let response = send(UnixStream::connect(&self.socket).await, request).await.ok()?;
+            Some((response.status(), response.collect().await.ok()?.to_bytes()))
+        };
+        let Ok(Some((code, body))) = timeout(Duration::from_secs(TIMEOUT_S), exchange).await else {
+            return Err(EngineError::Away { socket: self.socket.clone() });
+        };
+        match code.as_u16() {
+            status::NOT_FOUND => Ok(None),
+            _ if code.is_success() => serde_json::from_slice(&body)
+                .map_err(|error| refused(format!("cannot read the engine's response: {error}"))),
+            status_code => {
+                let told: Value = serde_json::from_slice(&body).unwrap_or_default();
+                let message =
+                    told["message"].as_str().map_or_else(|| code.to_string(), str::to_owned);
+                Err(self.error(Error::DockerResponseServerError { status_code, message }))
+            }
+        }
     }
 
     pub(super) fn error(&self, error: Error) -> EngineError {
@@ -204,7 +237,7 @@ impl Engine {
     /// The container of a task, whichever daemon made it: a task's id is nobody else's.
     pub(super) async fn container_of(&self, task_id: &str) -> Result<Option<String>, EngineError> {
         let found = self.labelled(vec![format!("{TASK}={task_id}")]).await?;
-        Ok(found.into_iter().find_map(|container| container.id))
+        Ok(found.into_iter().next().map(|container| container.id))
     }
 
     /// All containers of a node, with the ids of their tasks.
@@ -213,7 +246,7 @@ impl Engine {
             vec![format!("{CLUSTER}={}", owner.cluster_id), format!("{NODE}={}", owner.node_id)];
         let containers = self.labelled(labels).await?.into_iter();
         let named = containers
-            .filter_map(|container| Some((container.id?, container.labels?.remove(TASK)?)));
+            .filter_map(|container| Some((container.id, container.labels?.remove(TASK)?)));
         Ok(named.collect())
     }
 
@@ -224,9 +257,9 @@ impl Engine {
         value: &str,
     ) -> Result<Option<(String, String)>, EngineError> {
         let found = self.labelled(vec![format!("{label}={value}")]).await?.into_iter().next();
-        Ok(found.and_then(|container| {
+        Ok(found.map(|container| {
             let name = container.names.into_iter().flatten().next().unwrap_or_default();
-            Some((container.id?, name.trim_start_matches('/').to_owned()))
+            (container.id, name.trim_start_matches('/').to_owned())
         }))
     }
 
@@ -236,33 +269,23 @@ impl Engine {
         Ok(containers.filter_map(|container| container.labels?.remove(label)).collect())
     }
 
-    async fn labelled(&self, labels: Vec<String>) -> Result<Vec<ContainerSummary>, EngineError> {
-        let options = ListContainersOptions {
-            all: true,
-            filters: Some([("label".to_owned(), labels)].into()),
-            ..ListContainersOptions::default()
-        };
-        let containers = self.client().await?.list_containers(Some(options)).await;
-        containers.map_err(|error| self.error(error))
+    /// All containers that have all these labels.
+    pub(super) async fn labelled(&self, labels: Vec<String>) -> Result<Vec<Listed>, EngineError> {
+        let filters = json!({ "label": labels }).to_string();
+        let filters = String::from_iter(form_urlencoded::byte_serialize(filters.as_bytes()));
+        let listed = self.get(&format!("/containers/json?all=true&filters={filters}")).await?;
+        let message = "the engine does not list containers".to_owned();
+        listed.ok_or(EngineError::Refused { status: 0, message })
     }
 
-    /// All that the engine tells of a container; `None` where it has none.
-    pub(super) async fn inspect(
-        &self,
-        id: &str,
-    ) -> Result<Option<ContainerInspectResponse>, EngineError> {
-        let found = self.client().await?.inspect_container(id, None).await;
-        match found.map_err(|error| self.error(error)) {
-            Ok(container) => Ok(Some(container)),
-            Err(error) if error.is_missing() => Ok(None),
-            Err(error) => Err(error),
-        }
+    /// What the engine tells of a container; `None` where it has none.
+    pub(super) async fn inspect(&self, id: &str) -> Result<Option<Container>, EngineError> {
+        self.get(&format!("/containers/{id}/json")).await
     }
 
     /// The process that a container runs; `None` while it does not.
     pub(super) async fn pid(&self, id: &str) -> Result<Option<u32>, EngineError> {
-        let container = self.inspect(id).await?;
-        Ok(container.and_then(|container| container.state).and_then(|state| pid(&state)))
+        Ok(self.inspect(id).await?.and_then(|container| container.state.pid()))
     }
 
     pub(super) async fn create(
@@ -365,15 +388,23 @@ impl Engine {
         Ok(Ran { code: code.unwrap_or(128), output })
     }
 
-    /// What the engine has under this name; `None` where that is no image.
-    pub(super) async fn image(&self, image: &str) -> Result<Option<ImageInspect>, EngineError> {
-        let inspected =
-            self.client().await?.inspect_image(image, None::<InspectImageOptions>).await;
-        match inspected.map_err(|error| self.error(error)) {
-            Ok(found) => Ok(Some(found)),
-            Err(error) if error.is_missing() => Ok(None),
-            Err(error) => Err(error),
+    /// The settings of the image with this name; `None` where the engine has none.
+    pub(super) async fn image(&self, image: &str) -> Result<Option<ImageConfig>, EngineError> {
+        let Some(found) = self.get::<Image>(&format!("/images/{image}/json")).await? else {
+            return Ok(None);
+        };
+        if let Some(config) = found.config() {
+            return Ok(Some(config));
         }
+        // A container has them all the same. The engine refuses one of an image without a command.
+        let body = ContainerCreateBody { image: Some(image.into()), ..<_>::default() };
+        let id = match self.create("", body).await {
+            Err(error) if error.is(status::BAD) => return Ok(Some(ImageConfig::default())),
+            created => created?,
+        };
+        let container = self.inspect(&id).await;
+        self.remove(&id).await?;
+        Ok(container?.map(|it| it.config))
     }
 
     /// Gets an image from its registry.
@@ -405,11 +436,6 @@ fn with_readable_login(mut request: BollardRequest) -> BollardRequest {
         *login = text.parse().expect("letters and digits are fit for a header");
     }
     request
-}
-
-/// The process of a container that runs.
-pub(super) fn pid(state: &ContainerState) -> Option<u32> {
-    state.pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0)
 }
 
 /// Asks again while the engine is away.

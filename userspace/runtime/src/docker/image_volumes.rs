@@ -8,11 +8,12 @@
 use std::collections::BTreeMap;
 
 use bollard::models::{
-    ContainerCreateBody, ImageInspect, Mount, MountPoint, MountTmpfsOptions, MountType, Volume,
+    ContainerCreateBody, ImageConfig, Mount, MountTmpfsOptions, MountType, Volume,
 };
 use shoal_shim::protocol::{PLACEHOLDER_BYTES, Uncover};
 
 use super::engine::{Engine, EngineError};
+use super::responses::MountPoint;
 use crate::Stranded;
 use crate::container::image_volumes::{Place, clean, inside, place};
 use crate::native::volumes::is_local;
@@ -23,9 +24,9 @@ use crate::native::volumes::is_local;
 pub(super) fn add_placeholders(
     body: &mut ContainerCreateBody,
     mounts: &[shoal_api::Mount],
-    image: &ImageInspect,
+    image: &ImageConfig,
 ) -> Uncover {
-    let declared = image.config.iter().flat_map(|config| config.volumes.iter().flatten());
+    let declared = image.volumes.iter().flatten();
     let volumes = inside(mounts, declared);
     let told = body.host_config.get_or_insert_default().mounts.get_or_insert_default();
     let targets = told.iter().filter_map(|mount| Some(clean(mount.target.as_ref()?.as_ref())));

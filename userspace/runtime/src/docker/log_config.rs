@@ -41,7 +41,7 @@ impl Node {
             return self.engine.create(name, with(&learned.told)).await;
         }
         let id = self.engine.create(name, body.clone()).await?;
-        let made = self.engine.inspect(&id).await?.and_then(|container| container.host_config);
+        let made = self.engine.inspect(&id).await?.map(|container| container.host_config);
         let bounded = made.and_then(|host| host.log_config).and_then(bounded);
         let is_bounded = bounded.is_none();
         let told = bounded.or_else(|| said.clone());

@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bollard::container::LogOutput;
-use bollard::models::ContainerStateStatusEnum as Status;
 use bollard::query_parameters::LogsOptions;
 use futures::stream::{BoxStream, StreamExt as _};
 use shoal_api::{LogOptions, LogStream, rfc3339};
 use shoal_shim::logs::record::Record;
 use tokio::time::sleep;
 
-use super::engine::{Engine, EngineError, pid};
+use super::engine::{Engine, EngineError};
+use super::responses::Status;
 use crate::{ExecutorError, Logs};
 
 /// Between looks for a container that is not there yet, or an engine that is away.
@@ -114,14 +114,13 @@ impl Following {
             Some(id) => self.engine.inspect(&id).await?,
             None => None,
         };
-        let state = found.as_ref().and_then(|container| container.state.clone());
+        let state = found.as_ref().map(|container| container.state.clone());
         let state = state.unwrap_or_default();
-        let log = found.as_ref().and_then(|it| it.host_config.as_ref()?.log_config.as_ref());
+        let log = found.as_ref().and_then(|it| it.host_config.log_config.as_ref());
         self.driver = log.and_then(|log| log.typ.clone()).unwrap_or_default();
-        let id = found.and_then(|container| container.id);
+        let id = found.map(|container| container.id);
         // One that is being removed may be replaced, as a daemon's first is for its log settings.
-        let has_output =
-            !matches!(state.status, Some(Status::CREATED | Status::REMOVING | Status::DEAD));
+        let has_output = !matches!(state.status, Status::Created | Status::Removing | Status::Dead);
         let Some(id) = id.filter(|_| has_output) else {
             let may_come = self.options.follow && self.dir.exists();
             if may_come {
@@ -130,7 +129,7 @@ impl Following {
             return Ok(may_come);
         };
         // What is read after the end is all.
-        self.options.follow &= pid(&state).is_some();
+        self.options.follow &= state.pid().is_some();
         if self.last_ns > 0 {
             self.options.since_ns = self.options.since_ns.max(self.last_ns + 1);
             self.options.tail = None;

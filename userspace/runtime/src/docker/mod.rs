@@ -21,6 +21,8 @@ mod log_config;
 mod logs;
 mod node;
 mod probe;
+mod responses;
+mod selinux;
 mod spec;
 mod starter;
 mod userns;

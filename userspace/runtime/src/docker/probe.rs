@@ -4,6 +4,7 @@
 //! and SELinux may keep a container from the starter or from its socket.
 
 use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 use std::time::Duration;
 
@@ -27,14 +28,23 @@ const EMPTY_LAYER: &[u8] = &[0; 1024];
 pub fn refusal<'a>(socket: &'a Path, state_dir: &'a Path) -> BoxFuture<'a, Option<String>> {
     Box::pin(async move {
         let (engine, dir) = (Engine::new(socket.to_owned()), state_dir.join(NAME));
-        // Several daemons may share an engine.
-        let name = format!("{NAME}-{:08x}", rand::random::<u32>());
-        let outcome = timeout(TIMEOUT, run(&engine, &name, &dir)).await;
-        if !matches!(timeout(TIMEOUT, remove(&engine, &name)).await, Ok(Ok(()))) {
-            tracing::warn!(name, "failed to remove the container and image that tested the engine");
-        }
-        let _ = fs::remove_dir_all(dir);
-        outcome.ok()?.err().filter(|error| !error.is_away()).map(|error| error.to_string())
+        // Several daemons may share an engine, and each must find what its crash has left there.
+        let name =
+            format!("{NAME}-{:016x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(&dir));
+        let attempt = || async {
+            let outcome = timeout(TIMEOUT, run(&engine, &name, &dir)).await;
+            if !matches!(timeout(TIMEOUT, remove(&engine, &name)).await, Ok(Ok(()))) {
+                tracing::warn!(
+                    name,
+                    "failed to remove the container and image that tested the engine"
+                );
+            }
+            let _ = fs::remove_dir_all(&dir);
+            outcome.ok()?.err().filter(|error| !error.is_away()).map(|error| error.to_string())
+        };
+        // The choice is stored, so neither a leftover nor one passing error may decide it.
+        attempt().await?;
+        attempt().await
     })
 }
 

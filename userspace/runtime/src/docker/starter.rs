@@ -17,6 +17,8 @@ use shoal_shim::protocol::{STARTER_SOCKET, STARTER_SOCKET_INSIDE};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
+use super::selinux;
+
 /// The program where the container has it.
 pub(super) const PROGRAM: &str = "/dev/shoal/start";
 /// The program on this host, beside the tasks' directories.
@@ -65,6 +67,7 @@ pub(super) fn install(state_dir: &Path, task_dir: &Path) -> io::Result<()> {
     file.write_all(STARTER)?;
     file.set_permissions(fs::Permissions::from_mode(0o755))?;
     drop(file);
+    selinux::share(&new);
     fs::rename(new, path)
 }
 
@@ -80,8 +83,9 @@ pub(super) fn listen(task_dir: &Path) -> io::Result<UnixListener> {
     }
     // A socket's address holds 108 bytes, a path more: the directory goes in by descriptor.
     let dir = fs::File::open(task_dir)?;
-    let listener =
-        UnixListener::bind(format!("/proc/self/fd/{}/{STARTER_SOCKET}", dir.as_raw_fd()))?;
+    let address = format!("/proc/self/fd/{}/{STARTER_SOCKET}", dir.as_raw_fd());
+    let listener = selinux::with_shared_socket(|| UnixListener::bind(address))?;
+    selinux::share(&path);
     // The task's user calls, whoever that is.
     fs::set_permissions(&path, fs::Permissions::from_mode(0o666))?;
     fs::hard_link(path, &new_link)?;

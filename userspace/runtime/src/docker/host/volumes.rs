@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State, VolumeCreateRequest};
-use bollard::query_parameters::{ListContainersOptions, ListVolumesOptions};
+use bollard::models::VolumeCreateRequest;
+use bollard::query_parameters::ListVolumesOptions;
 use shoal_images::volume::Labels;
 use tokio::time::{Instant, sleep};
 
@@ -15,6 +15,7 @@ use super::EngineHost;
 use super::staging::STAGING;
 use super::staging::is_staging;
 use crate::docker::engine::{EngineError, TASK, patiently};
+use crate::docker::responses::{Listed, Status};
 use crate::native::volumes::{Users, VolumeError, is_leftover};
 
 /// For the engine to release the volumes of a container that it no longer lists.
@@ -28,7 +29,7 @@ impl EngineHost {
         for container in self.containers().await? {
             for name in volumes_of(&container) {
                 let users = all.entry(name.to_owned()).or_default();
-                users.ids.extend(container.id.clone());
+                users.ids.extend([container.id.clone()]);
                 users.is_mounted |= has_mounts(&container);
             }
         }
@@ -39,13 +40,13 @@ impl EngineHost {
     pub(super) async fn remove_ended_tasks(&self, volume: &str) -> Result<(), VolumeError> {
         let mut users = self.containers().await?;
         users.retain(|container| volumes_of(container).any(|name| name == volume));
-        let is_task = |it: &ContainerSummary| it.labels.iter().any(|it| it.contains_key(TASK));
+        let is_task = |it: &Listed| it.labels.iter().any(|it| it.contains_key(TASK));
         if !users.iter().all(|container| has_ended(container) && is_task(container)) {
             return Err(VolumeError::InUse(volume.to_owned()));
         }
         for container in users {
             // Only the one volume is to go. The container's anonymous ones are left to a prune.
-            self.0.remove_with(&container.id.unwrap_or_default(), false).await?;
+            self.0.remove_with(&container.id, false).await?;
         }
         Ok(())
     }
@@ -96,24 +97,22 @@ impl EngineHost {
         Ok(())
     }
 
-    async fn containers(&self) -> Result<Vec<ContainerSummary>, EngineError> {
-        let options = ListContainersOptions { all: true, ..ListContainersOptions::default() };
-        let listed = self.0.client().await?.list_containers(Some(options)).await;
-        listed.map_err(|error| self.0.error(error))
+    async fn containers(&self) -> Result<Vec<Listed>, EngineError> {
+        self.0.labelled(Vec::new()).await
     }
 }
 
-fn volumes_of(container: &ContainerSummary) -> impl Iterator<Item = &str> {
+fn volumes_of(container: &Listed) -> impl Iterator<Item = &str> {
     container.mounts.iter().flatten().filter_map(|mount| mount.name.as_deref())
 }
 
 /// A container is `removing` only once it has stopped, as when the task history is pruned.
-fn has_ended(container: &ContainerSummary) -> bool {
-    matches!(container.state, Some(State::EXITED | State::DEAD | State::REMOVING))
+fn has_ended(container: &Listed) -> bool {
+    matches!(container.state, Some(Status::Exited | Status::Dead | Status::Removing))
 }
 
-fn has_mounts(container: &ContainerSummary) -> bool {
-    !has_ended(container) && container.state != Some(State::CREATED)
+fn has_mounts(container: &Listed) -> bool {
+    !has_ended(container) && container.state != Some(Status::Created)
 }
 
 #[cfg(test)]
@@ -122,11 +121,11 @@ mod tests {
 
     #[test]
     fn only_a_container_that_may_run_has_its_volumes_mounted() {
-        let mounts = |state| has_mounts(&ContainerSummary { state, ..ContainerSummary::default() });
-        for state in [State::CREATED, State::EXITED, State::DEAD, State::REMOVING] {
+        let mounts = |state| has_mounts(&Listed { state, ..Listed::default() });
+        for state in [Status::Created, Status::Exited, Status::Dead, Status::Removing] {
             assert!(!mounts(Some(state)), "{state:?}");
         }
-        for state in [Some(State::RUNNING), Some(State::PAUSED), Some(State::RESTARTING), None] {
+        for state in [Some(Status::Running), None] {
             assert!(mounts(state), "{state:?}");
         }
     }

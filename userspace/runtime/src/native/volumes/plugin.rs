@@ -4,23 +4,20 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::Request;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::handshake;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
-use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use shoal_api::escape;
 use shoal_proxy::response::{self, ResponseError, deadline};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::error::VolumeError;
+use crate::http::send;
 
 /// Where plugins put their sockets, or files that name them.
 pub(super) const DIRECTORIES: [&str; 3] =
@@ -153,16 +150,6 @@ impl Plugin {
             escape::terminal(why)
         ))
     }
-}
-
-async fn send(
-    stream: io::Result<impl AsyncRead + AsyncWrite + Send + Unpin + 'static>,
-    request: Request<Full<Bytes>>,
-) -> io::Result<hyper::Response<hyper::body::Incoming>> {
-    let (mut sender, connection) =
-        handshake(TokioIo::new(stream?)).await.map_err(io::Error::other)?;
-    tokio::spawn(connection);
-    sender.send_request(request).await.map_err(io::Error::other)
 }
 
 /// From `NAME.sock`, or the URL in `NAME.spec` or `NAME.json`.
