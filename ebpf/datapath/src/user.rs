@@ -7,7 +7,7 @@ use crate::abi::{
     FragmentKey, Frontend, IpsecRules, Limit, NextHop, Node, Peer, PeerKey, Published, Ring, Run,
     Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, Uplink,
 };
-use crate::steering::ipv4_clients::TaskAddresses;
+use crate::steering::TaskAddresses;
 use crate::trace::Filter;
 
 macro_rules! plain_bytes {

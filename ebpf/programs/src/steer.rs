@@ -25,9 +25,8 @@ use aya_ebpf::{
 use shoal_datapath::{
     Verdict,
     abi::Address,
-    steering::ipv4_clients::{self, TaskAddresses},
     steering::nat64::{self, Clients, PseudoFlow, RealEnds},
-    steering::{Receiver, Sockets},
+    steering::{Receiver, Sockets, TaskAddresses, redirect},
     wire::ip::{Family, unmapped},
     wire::protocol::Protocol,
 };
@@ -43,7 +42,7 @@ static SECRET: Global<u64> = Global::new(1);
 /// The daemon sets them for each task.
 #[unsafe(no_mangle)]
 static ADDRESSES: Global<TaskAddresses> =
-    Global::new(TaskAddresses { ipv6: [0; 16], ipv4: 2, hostname: 3 });
+    Global::new(TaskAddresses { ipv6: [0; 16], hostname6: [0; 16], ipv4: 2, hostname: 3 });
 
 #[btf_map]
 static NAT64_RECENT: LruHashMap<PseudoFlow, RealEnds, 32_768> = LruHashMap::new();
@@ -140,10 +139,14 @@ impl Clients for Task {
 }
 
 #[inline(always)]
-fn run(ctx: TcContext, decide: impl FnOnce(&mut Skb, &Task) -> Verdict) -> i32 {
+fn run(ctx: TcContext, decide: impl FnOnce(&mut Skb, &TaskAddresses, &Task) -> Verdict) -> i32 {
     let mut skb = Skb { ctx };
     let task = Task(skb.skb());
-    if decide(&mut skb, &task) == Verdict::DROP { TC_ACT_SHOT } else { TC_ACT_UNSPEC }
+    if decide(&mut skb, &ADDRESSES.load(), &task) == Verdict::DROP {
+        TC_ACT_SHOT
+    } else {
+        TC_ACT_UNSPEC
+    }
 }
 
 #[classifier]
@@ -158,10 +161,10 @@ pub fn nat64_out_tc(ctx: TcContext) -> i32 {
 
 #[classifier]
 pub fn steer_in_tc(ctx: TcContext) -> i32 {
-    run(ctx, |skb, task| ipv4_clients::steer_in_tc(skb, &ADDRESSES.load(), task))
+    run(ctx, redirect::steer_in_tc)
 }
 
 #[classifier]
 pub fn steer_out_tc(ctx: TcContext) -> i32 {
-    run(ctx, |skb, _| ipv4_clients::steer_out_tc(skb, &ADDRESSES.load()))
+    run(ctx, |skb, own, _| redirect::steer_out_tc(skb, own))
 }

@@ -119,15 +119,18 @@ pub type BypassReader = Arc<dyn Fn() -> BypassStatus + Send + Sync>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Translation {
     /// IPv6 clients reach the servers that listen only on IPv4.
-    Nat64,
-    /// IPv4 clients reach the servers at the task's other addresses.
-    Ipv4Clients {
+    Nat64 {
+        /// The task's overlay address, if a server listens only there.
+        hostname: Option<Ipv4Addr>,
+    },
+    /// Clients reach the servers on the task's hostname, and IPv4 clients those on IPv6.
+    Redirect {
         /// The task's address on the ingress network.
         own: Ipv4Addr,
-        /// Its overlay address, if a server listens only there.
-        hostname: Option<Ipv4Addr>,
-        /// Its IPv6 address on the ingress network, if a server listens only there.
+        /// Its IPv6 address there, if a server listens only on IPv6.
         ipv6: Option<Ipv6Addr>,
+        /// Its overlay address of each family, if a server listens only there.
+        hostname: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     },
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::net::IpAddr;
 use std::time::Duration;
 
 pub use shoal_datapath::Reason;
@@ -80,6 +81,11 @@ pub trait Meter: Debug + Send + Sync {
     /// this call and at the one before. It may block for seconds. Returns the percentage of the
     /// table's last reserve that is in use afterwards: at 100, it refuses connections.
     fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool) -> Option<u64>;
+
+    /// Returns the address at which a task's server of the other IP family sees a client.
+    fn translated(&self, _client: IpAddr) -> Option<IpAddr> {
+        None
+    }
 
     /// Logs connection events for the next few seconds, and no others.
     ///

@@ -47,6 +47,8 @@ pub struct Config {
     pub docker_socket: PathBuf,
     /// Docker gets an image from its registry only where it has none of that name.
     pub prefer_local_images: bool,
+    /// The Docker Engine was chosen earlier, and must show again that it can run a container.
+    pub tests_engine: bool,
     /// Answers users who speak to this node through the managers.
     pub answer: TunnelHandler,
     /// This host's volumes; `None` until they have been listed.

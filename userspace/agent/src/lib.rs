@@ -260,7 +260,11 @@ impl Agent {
             measured,
             volumes: Volumes::default(),
             eviction: DiskMonitor::watch(config.state_dir.clone()),
-            obstacles: Arc::new(Obstacles::watch(config.state_dir.clone(), engine)),
+            obstacles: Arc::new(Obstacles::watch(
+                config.state_dir.clone(),
+                engine,
+                config.tests_engine,
+            )),
             shutdown: ShutdownSignal::default(),
         });
         housekeeping

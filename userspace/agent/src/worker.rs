@@ -229,7 +229,7 @@ mod tests {
             secrets: Secrets::new(<_>::default()),
             volumes: <_>::default(),
             eviction: DiskMonitor::watch(dir.to_owned()),
-            obstacles: Arc::new(Obstacles::watch(dir.to_owned(), None)),
+            obstacles: Arc::new(Obstacles::watch(dir.to_owned(), None, false)),
             shutdown: <_>::default(),
         })
     }

@@ -176,12 +176,13 @@ fn running(state: &Snapshot, service: &Service) -> Option<Finding> {
 /// Servers that listen on one IP family, and do not see the addresses of clients of the other.
 fn hidden_clients(state: &Snapshot, service: &Service) -> Option<Finding> {
     let statuses = || state.tasks(service).filter(|it| state.runs(it)).flat_map(|it| &it.status);
-    let message = if statuses().any(|it| it.nat64) {
-        "its server listens only on IPv4, so it sees IPv6 clients at pseudo addresses in 240.0.0.0/5"
-    } else if statuses().any(|it| it.nat46) {
-        "its server listens only on IPv6, so it sees IPv4 clients inside fd73:686f:616c:46::/96"
-    } else {
-        return None;
+    let nat64 = "only on IPv4, and sees IPv6 clients at pseudo addresses in 240.0.0.0/5";
+    let nat46 = "only on IPv6, and sees IPv4 clients inside ::ffff:0:0:0/96";
+    let message = match (statuses().any(|it| it.nat64), statuses().any(|it| it.nat46)) {
+        (true, true) => format!("one of its servers listens {nat64}; another {nat46}"),
+        (true, false) => format!("its server listens {nat64}"),
+        (false, true) => format!("its server listens {nat46}"),
+        (false, false) => return None,
     };
     let remedy = "If it needs their real addresses, let it listen on both 0.0.0.0 and [::].";
     Some(Area::Listener.ok(service.name(), message).fix(remedy))

@@ -35,7 +35,13 @@ pub(super) fn take(
     // No core dump of this process, until it runs the command.
     call("disable core dumps", prctl::set_dumpable(false))?;
     directory(FILES)?;
-    fresh(FILES, "ramfs", MsFlags::MS_NOSUID | MsFlags::MS_NODEV, "mode=700")?;
+    let mount =
+        |options: &str| fresh(FILES, "ramfs", MsFlags::MS_NOSUID | MsFlags::MS_NODEV, options);
+    // A ramfs stores no labels. A policy that lacks this type confines no container.
+    let labelled = format!("mode=700,context={}", protocol::SELINUX_SHARED);
+    if !Path::new(protocol::SELINUX_ENABLED).exists() || mount(&labelled).is_err() {
+        mount("mode=700")?;
+    }
     let mut data = File::from(data);
     let mut taken = Vec::new();
     for (number, file) in files.iter().enumerate() {

@@ -19,6 +19,10 @@ use crate::logs;
 
 /// What to run; written by the daemon before the shim starts.
 pub const CONFIG: &str = "config.json";
+/// This file exists on a host with SELinux.
+pub const SELINUX_ENABLED: &str = "/sys/fs/selinux/enforce";
+/// Every container of an engine may use a file with this label, as with Docker's `:z`.
+pub const SELINUX_SHARED: &str = "system_u:object_r:container_file_t:s0";
 /// The name of the AppArmor profile that keeps those of the host away from tasks.
 pub const APPARMOR_PROFILE: &str = "shoal-task";
 /// Where the shim listens.

@@ -5,22 +5,38 @@
 //!
 //! | The server listens only on | Its clients | Programs |
 //! | --- | --- | --- |
-//! | `0.0.0.0` | of IPv6 appear at a pseudo IPv4 address | [`nat64`] |
-//! | its hostname, which is an overlay address | of IPv4 appear as they are | [`ipv4_clients`] |
-//! | IPv6 | of IPv4 appear inside an IPv6 prefix | [`ipv4_clients`] |
+//! | IPv4 | of IPv6 appear at a pseudo IPv4 address | [`nat64`] |
+//! | IPv6 | of IPv4 appear inside an IPv6 prefix | [`redirect`] |
+//! | its hostname, which is an overlay address | of that family appear as they are | [`redirect`] |
 //!
 //! The task's sockets decide for each packet: it goes to the form of it that has the best
 //! [`Receiver`]. So each port may differ, and a server that opens another listener keeps its
-//! connections.
+//! connections. A packet without any socket stays as it is, because the task may forward it.
 
-pub mod ipv4_clients;
 pub mod nat64;
+pub mod redirect;
 
 use crate::{
     Reason, Verdict,
     abi::Address,
     wire::{ip::Family, protocol::Protocol},
 };
+
+/// The addresses of one task. They are constants of its programs, and zero where they are not used.
+#[repr(C, align(8))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TaskAddresses {
+    /// Its IPv6 address on the ingress network, if a server listens only on IPv6.
+    pub ipv6: Address,
+    /// The overlay address of IPv6 at which a server listens.
+    pub hostname6: Address,
+    /// Its IPv4 address on the ingress network, in host order.
+    pub ipv4: u32,
+    /// The overlay address of IPv4 at which a server listens, in host order.
+    pub hostname: u32,
+}
+
+const _: () = assert!(size_of::<TaskAddresses>() == 40);
 
 /// The socket that would get a packet, from the worst to the best.
 #[repr(u32)]

@@ -1,10 +1,10 @@
 //! Gives the IPv6 clients of an IPv4 server pseudo addresses in 240.0.0.0/5, which is reserved.
 //!
 //! A pseudo address is a keyed hash of the real one, so only responses need state. An LRU map has
-//! that for handshakes and datagrams. A TCP connection keeps its own copy in its socket, where no
-//! flood can evict it.
+//! that for handshakes and datagrams. With the first packet after its handshake, a TCP connection
+//! gets a copy in its socket, where no flood can evict it.
 
-use super::{NO_MTU, Receiver, Sockets, verdict};
+use super::{NO_MTU, Receiver, Sockets, TaskAddresses, verdict};
 use crate::{
     Rewritable, Verdict,
     abi::Address,
@@ -71,25 +71,31 @@ pub fn pseudo_address(client: &Address, secret: u64) -> u32 {
     PSEUDO | last(round(mixed ^ secret.rotate_left(32), 0), 1) >> PREFIX
 }
 
-/// Translates an incoming IPv6 packet to IPv4, unless an IPv6 socket is waiting for it.
+/// Translates an incoming IPv6 packet to IPv4, if it has a better socket there.
 #[inline(always)]
-pub fn nat64_in_tc<P: Rewritable, T: Sockets + Clients>(packet: &mut P, task: &T) -> Verdict {
+pub fn nat64_in_tc<P: Rewritable, T: Sockets + Clients>(
+    packet: &mut P,
+    own: &TaskAddresses,
+    task: &T,
+) -> Verdict {
     if ethertype(packet) != ETHERTYPE_IPV6 {
         return Verdict::PASS;
     }
     packet.reach(eth::BYTES + V6::HEADER + TCP_MAX);
     let Ok(ip) = V6::parse(packet) else { return Verdict::PASS };
     let real = RealEnds { client: V6::wide(ip.source), task: V6::wide(ip.destination) };
-    let own = task.receiver::<V6>(ip.protocol, [&real.client, &real.task], ip.ports());
-    if own == Receiver::Connection {
+    let as_it_is = task.receiver::<V6>(ip.protocol, [&real.client, &real.task], ip.ports());
+    if as_it_is == Receiver::Connection {
         return Verdict::PASS;
     }
     // A task's IPv6 address ends in its IPv4 address.
     let ends =
         [pseudo_address(&real.client, task.secret()), u32::from_be_bytes(unmapped(&real.task))];
     let wide = [&V4::wide(ends[0]), &V4::wide(ends[1])];
-    // Without any IPv6 socket, the IPv4 one is not looked for: it may be at the task's hostname.
-    if own == Receiver::Listener && task.receiver::<V4>(ip.protocol, wide, ip.ports()) <= own {
+    let is_better =
+        |server| task.receiver::<V4>(ip.protocol, [wide[0], server], ip.ports()) > as_it_is;
+    // `steer_in_tc` comes next, and leads the packet to the hostname.
+    if !(is_better(wide[1]) || own.hostname != 0 && is_better(&V4::wide(own.hostname))) {
         return Verdict::PASS;
     }
     let flow = pseudo_flow(ip.protocol, ends, ip.ports());
@@ -98,7 +104,7 @@ pub fn nat64_in_tc<P: Rewritable, T: Sockets + Clients>(packet: &mut P, task: &T
     }
     // Two clients may have one pseudo address and port. The later one must not reach the socket.
     let is_own = |it: &RealEnds| V6::narrow(&it.client) == ip.source;
-    if !real_ends(&flow, ip.protocol, task).is_some_and(is_own) {
+    if !real_ends(&flow, ip.protocol, own, task).is_some_and(is_own) {
         return Verdict::DROP;
     }
     verdict(translate(packet, &ip, (wide, ip.ports()), NO_MTU))
@@ -106,7 +112,11 @@ pub fn nat64_in_tc<P: Rewritable, T: Sockets + Clients>(packet: &mut P, task: &T
 
 /// Translates an outgoing packet for a pseudo address back to IPv6.
 #[inline(always)]
-pub fn nat64_out_tc<P: Rewritable, T: Clients>(packet: &mut P, task: &T) -> Verdict {
+pub fn nat64_out_tc<P: Rewritable, T: Clients>(
+    packet: &mut P,
+    own: &TaskAddresses,
+    task: &T,
+) -> Verdict {
     let is_pseudo = |[_, to]: [u32; 2]| (to ^ PSEUDO) >> (32 - PREFIX) == 0;
     if ethertype(packet) != ETHERTYPE_IPV4 || !V4::addresses(packet).is_some_and(is_pseudo) {
         return Verdict::PASS;
@@ -115,7 +125,7 @@ pub fn nat64_out_tc<P: Rewritable, T: Clients>(packet: &mut P, task: &T) -> Verd
     let Ok(ip) = V4::parse(packet) else { return Verdict::DROP };
     let flow = pseudo_flow(ip.protocol, [ip.destination, ip.source], ip.reversed().ports());
     // Some private networks really use these addresses.
-    let Some(&real) = real_ends(&flow, ip.protocol, task) else { return Verdict::PASS };
+    let Some(&real) = real_ends(&flow, ip.protocol, own, task) else { return Verdict::PASS };
     verdict(translate(packet, &ip, ([&real.task, &real.client], ip.ports()), NO_MTU))
 }
 
@@ -130,8 +140,16 @@ const fn pseudo_flow(protocol: Protocol, [client, task]: [u32; 2], ports: u32) -
 fn real_ends<'t, T: Clients>(
     flow: &PseudoFlow,
     protocol: Protocol,
+    own: &TaskAddresses,
     task: &'t T,
 ) -> Option<&'t RealEnds> {
     let recent = task.recent(flow);
-    if protocol == Protocol::Tcp { task.of_connection(flow, recent).or(recent) } else { recent }
+    if protocol != Protocol::Tcp {
+        return recent;
+    }
+    let mut stored = task.of_connection(flow, recent);
+    if stored.is_none() && own.hostname != 0 {
+        stored = task.of_connection(&PseudoFlow { task: own.hostname.to_be(), ..*flow }, recent);
+    }
+    stored.or(recent)
 }

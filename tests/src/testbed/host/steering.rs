@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use shoal_datapath::Verdict;
 use shoal_datapath::abi::Address;
-use shoal_datapath::steering::ipv4_clients::{TaskAddresses, embedded, steer_in_tc, steer_out_tc};
 use shoal_datapath::steering::nat64::{
     Clients, PseudoFlow, RealEnds, nat64_in_tc, nat64_out_tc, pseudo_address,
 };
-use shoal_datapath::steering::{Receiver, Sockets};
+use shoal_datapath::steering::redirect::{embedded, steer_in_tc, steer_out_tc};
+use shoal_datapath::steering::{Receiver, Sockets, TaskAddresses};
 use shoal_datapath::wire::ip::Family;
 use shoal_datapath::wire::protocol::Protocol;
 
@@ -20,11 +20,16 @@ use crate::testbed::{Context, Hook};
 const OWN: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
 const OWN6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0x0a00, 2);
 const HOSTNAME: Ipv4Addr = Ipv4Addr::new(10, 0, 1, 3);
+const HOSTNAME6: Ipv6Addr = Ipv6Addr::new(0xfd01, 0, 0, 0, 0, 0, 0x0a00, 0x103);
 const CLIENT: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 7);
 const CLIENT6: Ipv6Addr = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 7);
 const SECRET: u64 = 0x1234_5678_9abc_def0;
-const ADDRESSES: TaskAddresses =
-    TaskAddresses { ipv6: OWN6.octets(), ipv4: OWN.to_bits(), hostname: HOSTNAME.to_bits() };
+const ADDRESSES: TaskAddresses = TaskAddresses {
+    ipv6: OWN6.octets(),
+    hostname6: HOSTNAME6.octets(),
+    ipv4: OWN.to_bits(),
+    hostname: HOSTNAME.to_bits(),
+};
 
 /// A task with one flow, and a socket at some of its addresses.
 #[derive(Default)]
@@ -63,8 +68,9 @@ impl Clients for Task {
         self.recent.replace(Some((*flow, Box::leak(Box::new(*ends)))));
     }
 
-    fn of_connection(&self, _: &PseudoFlow, new: Option<&RealEnds>) -> Option<&RealEnds> {
-        (self.at(OWN.into()) == Receiver::Connection).then_some(())?;
+    fn of_connection(&self, flow: &PseudoFlow, new: Option<&RealEnds>) -> Option<&RealEnds> {
+        (self.at(Ipv4Addr::from(u32::from_be(flow.task)).into()) == Receiver::Connection)
+            .then_some(())?;
         new.map(|new| self.in_socket.get_or_init(|| *new)).or_else(|| self.in_socket.get())
     }
 }
@@ -101,7 +107,7 @@ fn an_ipv6_packet_goes_to_the_family_with_the_better_socket() {
     use Receiver::{Connection, Listener, None};
     for (ipv6, ipv4, is_translated) in [
         (None, Listener, true),
-        (None, None, true),
+        (None, None, false),
         (Listener, Listener, false),
         (Listener, Connection, true),
         (Connection, Connection, false),
@@ -110,33 +116,41 @@ fn an_ipv6_packet_goes_to_the_family_with_the_better_socket() {
         let asked = request(CLIENT6, OWN6);
         let expected =
             if is_translated { translated(request(pseudo(), OWN)) } else { Some(asked.bytes()) };
-        assert_eq!(run(&asked, |it| nat64_in_tc(it, &task)), expected, "{ipv6:?} {ipv4:?}");
+        assert_eq!(
+            run(&asked, |it| nat64_in_tc(it, &ADDRESSES, &task)),
+            expected,
+            "{ipv6:?} {ipv4:?}"
+        );
     }
 }
 
 #[test]
 fn a_connection_outlives_its_entry_and_admits_no_other_client() {
-    let task = Task::with(&[(OWN.into(), Receiver::Connection)]);
-    run(&request(CLIENT6, OWN6), |it| nat64_in_tc(it, &task)).unwrap();
+    [OWN, HOSTNAME].into_iter().for_each(check_connection_at);
+}
+
+fn check_connection_at(server: Ipv4Addr) {
+    let task = Task::with(&[(server.into(), Receiver::Connection)]);
+    run(&request(CLIENT6, OWN6), |it| nat64_in_tc(it, &ADDRESSES, &task)).unwrap();
     let (flow, real) = task.recent.take().unwrap();
     let other = RealEnds { client: [7; 16], ..*real };
     for recent in [None, Some(&other)] {
         recent.inspect(|ends| task.remember(&flow, ends));
-        let sent = run(&response(OWN, pseudo()), |it| nat64_out_tc(it, &task));
+        let sent = run(&response(OWN, pseudo()), |it| nat64_out_tc(it, &ADDRESSES, &task));
         assert_eq!(sent, Some(response(OWN6, CLIENT6).bytes()));
     }
     let taken = Task::with(&[(OWN.into(), Receiver::Listener)]);
     taken.remember(&flow, &other);
-    assert_eq!(run(&request(CLIENT6, OWN6), |it| nat64_in_tc(it, &taken)), None);
+    assert_eq!(run(&request(CLIENT6, OWN6), |it| nat64_in_tc(it, &ADDRESSES, &taken)), None);
 }
 
 #[test]
 fn a_datagram_is_answered_but_no_fragment_leaves_for_a_pseudo_address() {
     let task = Task::with(&[(OWN.into(), Receiver::Listener)]);
     let answer = ip(OWN, pseudo()).udp(53, 9);
-    let send = |packet| run(packet, |it| nat64_out_tc(it, &task));
+    let send = |packet| run(packet, |it| nat64_out_tc(it, &ADDRESSES, &task));
     assert_eq!(send(&answer), Some(answer.bytes()), "a real host may have an unknown address");
-    let asked = run(&ip(CLIENT6, OWN6).udp(9, 53), |it| nat64_in_tc(it, &task));
+    let asked = run(&ip(CLIENT6, OWN6).udp(9, 53), |it| nat64_in_tc(it, &ADDRESSES, &task));
     assert_eq!(asked, translated(ip(pseudo(), OWN).udp(9, 53)));
     assert_eq!(send(&answer), Some(ip(OWN6, CLIENT6).udp(53, 9).bytes()));
     let (part, usual) = (answer.clone().fragment(0x2000), response(OWN, CLIENT));
@@ -186,4 +200,16 @@ fn a_response_leaves_with_the_addresses_that_its_client_knows() {
     assert_eq!(send(response(OWN6, inside)), translated(known));
     assert_eq!(send(response(OWN6, CLIENT6)), Some(response(OWN6, CLIENT6).bytes()));
     assert_eq!(send(ip(OWN6, inside).icmp(1, 4, 0)), None);
+}
+
+#[test]
+fn a_server_on_its_ipv6_hostname_gets_both_families() {
+    let task = Task::with(&[(HOSTNAME6.into(), Receiver::Listener)]);
+    let inside = Ipv6Addr::from(embedded(CLIENT.into()));
+    let receive = |packet: Packet| run(&packet, |it| steer_in_tc(it, &ADDRESSES, &task));
+    assert_eq!(receive(request(CLIENT6, OWN6)), Some(request(CLIENT6, HOSTNAME6).bytes()));
+    assert_eq!(receive(request(CLIENT, OWN)), Some(request(inside, HOSTNAME6).bytes()));
+    let send = |packet: Packet| run(&packet, |it| steer_out_tc(it, &ADDRESSES));
+    assert_eq!(send(response(HOSTNAME6, CLIENT6)), Some(response(OWN6, CLIENT6).bytes()));
+    assert_eq!(send(response(HOSTNAME6, inside)), translated(response(OWN, CLIENT)));
 }

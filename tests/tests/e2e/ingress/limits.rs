@@ -77,11 +77,22 @@ fn new_connections_spill_to_another_nodes_ports_and_open_ones_stay() {
 #[test]
 fn a_full_flow_table_is_reported_and_avoided_and_loses_only_connections_that_no_task_has() {
     needs_root!();
+    check_full_flow_table("lf", &[], 30);
+}
+
+#[test]
+fn a_full_flow_table_tells_translated_connections_from_abandoned_ones() {
+    needs_root!();
+    // Each flow takes more lookups, and sweeps that take longer are further apart.
+    check_full_flow_table("lt", &["--address", "0.0.0.0"], 90);
+}
+
+fn check_full_flow_table(letter: &str, responder: &[&str], sweep_seconds: u64) {
     allow_many_files();
-    let mut cluster = Cluster::hosts("lf", 2);
+    let mut cluster = Cluster::hosts(letter, 2);
     cluster.lab.set("SHOAL_FLOWS_MAX", "1024");
     cluster.must(cluster.lab.form_with(1, 1));
-    cluster.create("web", 2, "8080:80", &[]);
+    cluster.create("web", 2, "8080:80", responder);
     let lab = &cluster.lab;
     let open = |ip| -> Result<TcpStream> {
         let mut stream = TcpStream::connect_timeout(&SocketAddr::new(ip, 8080), TIMEOUT)?;
@@ -121,7 +132,7 @@ fn a_full_flow_table_is_reported_and_avoided_and_loses_only_connections_that_no_
     await_tasks(1);
     unknown.iter().for_each(|(key, _)| overflow.remove(key).unwrap());
     assert!(fill(&mut overflow, 80).len() > 15_000);
-    cluster.wait("the abandoned connections to go", 30, || {
+    cluster.wait("the abandoned connections to go", sweep_seconds, || {
         let left = overflow.keys().count();
         ensure!(left <= real.len(), "{left} entries are left");
         Ok(())

@@ -22,13 +22,13 @@ struct Server {
 
 impl Server {
     /// * `address` - `None` stands for the task's hostname.
-    fn on(letter: &str, address: Option<IpAddr>) -> Self {
+    fn on(letter: &str, address: Option<IpAddr>, network: &str) -> Self {
         let cluster = Cluster::up_with(letter, 1, 1);
         // Checksums are then computed and verified, as on a wire.
         for host in [CLIENT, "n1", "n2"] {
             cluster.must(cluster.lab.sh(host, "ethtool -K eth0 tx off"));
         }
-        shoal(&cluster, "network create back");
+        shoal(&cluster, &format!("network create {network}"));
         let flags = "-p 8080:80 -p 8080:80/udp --network back --constraint node.hostname==n2";
         let only_ipv6 = "--sysctl net.ipv6.bindv6only=1";
         shoal(
@@ -108,19 +108,9 @@ fn is_pseudo(address: IpAddr) -> bool {
     matches!(address, IpAddr::V4(it) if (240..248).contains(&it.octets()[0]))
 }
 
-#[test]
-fn a_server_on_ipv4_gets_ipv6_clients_and_keeps_them() {
-    needs_root!();
-    let server = Server::on("l4", Some(Ipv4Addr::UNSPECIFIED.into()));
+/// A connection survives a restart of the daemon, a flood, and a new IPv6 listener.
+fn keeps_its_ipv6_connections(server: Server) {
     let (cluster, lab) = (&server.cluster, &server.cluster.lab);
-    server.await_listed("(NAT64)");
-    let doctor = shoal(cluster, "doctor web");
-    assert!(doctor.contains("pseudo addresses") && doctor.contains("no problems"), "{doctor}");
-    assert_eq!(server.serves(false), [CLIENT_ADDR; 2]);
-    let [one, other] = server.serves(true);
-    assert!(is_pseudo(one) && one == other, "{one} {other}");
-    server.answers_datagrams(true);
-
     let address = server.address("n2", true);
     let [client, accepted] = server.connect(address);
     transfer(&client, &accepted);
@@ -143,23 +133,52 @@ fn a_server_on_ipv4_gets_ipv6_clients_and_keeps_them() {
 }
 
 #[test]
+fn a_server_on_ipv4_gets_ipv6_clients_and_keeps_them() {
+    needs_root!();
+    let server = Server::on("l4", Some(Ipv4Addr::UNSPECIFIED.into()), "back");
+    server.await_listed("(NAT64)");
+    let doctor = shoal(&server.cluster, "doctor web");
+    assert!(doctor.contains("pseudo addresses") && doctor.contains("no problems"), "{doctor}");
+    assert_eq!(server.serves(false), [CLIENT_ADDR; 2]);
+    let [one, other] = server.serves(true);
+    assert!(is_pseudo(one) && one == other, "{one} {other}");
+    server.answers_datagrams(true);
+
+    keeps_its_ipv6_connections(server);
+}
+
+#[test]
 fn a_server_on_ipv6_gets_ipv4_clients() {
     needs_root!();
-    let server = Server::on("l6", Some(Ipv6Addr::UNSPECIFIED.into()));
+    let server = Server::on("l6", Some(Ipv6Addr::UNSPECIFIED.into()), "back");
     server.await_listed("(NAT46)");
-    let embedded: IpAddr = format!("fd73:686f:616c:46::{CLIENT_ADDR}").parse().unwrap();
+    let embedded: IpAddr = format!("::ffff:0:{CLIENT_ADDR}").parse().unwrap();
     assert_eq!(server.serves(false), [embedded; 2]);
     assert_eq!(server.serves(true), [server.cluster.lab.addrs(CLIENT)[1]; 2]);
+    server.answers_datagrams(false);
     server.answers_datagrams(true);
 }
 
 #[test]
 fn a_server_on_its_hostname_gets_clients_of_both_families() {
     needs_root!();
-    let server = Server::on("lh", None);
+    let server = Server::on("lh", None, "back");
     server.await_listed("(NAT64)");
     assert_eq!(server.serves(false), [CLIENT_ADDR; 2]);
     assert!(server.serves(true).into_iter().all(is_pseudo));
+    server.answers_datagrams(false);
+    server.answers_datagrams(true);
+    keeps_its_ipv6_connections(server);
+}
+
+#[test]
+fn a_server_on_its_ipv6_hostname_gets_clients_of_both_families() {
+    needs_root!();
+    let server = Server::on("lj", None, "--ipv6 back");
+    assert!(server.tcp.local_addr().unwrap().is_ipv6());
+    server.await_listed("(NAT46)");
+    assert_eq!(server.serves(true), [server.cluster.lab.addrs(CLIENT)[1]; 2]);
+    assert!(server.serves(false).iter().all(IpAddr::is_ipv6));
     server.answers_datagrams(false);
     server.answers_datagrams(true);
 }

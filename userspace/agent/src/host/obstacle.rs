@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::fs::{StatVfs, StatVfsMountFlags, statvfs};
-use shoal_api::Obstacle;
+use shoal_api::{KernelReport, Obstacle};
 use shoal_loops::{End, supervise};
 use shoal_runtime::docker;
 use shoal_runtime::native::is_directory;
@@ -30,6 +30,8 @@ const ENGINE: u32 = 5;
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(30);
 const NO_LIVE_RESTORE: &str = "its Docker Engine stops all tasks when it restarts: set \
     \"live-restore\": true in /etc/docker/daemon.json, and run `systemctl reload docker`";
+const CANNOT_RUN: &str = "its Docker Engine cannot run a test container, so \
+    its tasks will fail: the daemon's log says why";
 /// How long an engine may be away: tasks wait for one that is upgraded.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long all must have been well before new tasks come.
@@ -37,12 +39,28 @@ const RECOVERY_DELAY: Duration = Duration::from_secs(5);
 /// Room that a full disk must have again, compared with what made it full.
 const AGAIN: u64 = 2;
 
+/// What is wrong with an engine that responds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EngineFault {
+    NoLiveRestore,
+    CannotRun,
+}
+
+impl EngineFault {
+    pub(crate) fn add_to(self, report: &mut KernelReport) {
+        match self {
+            Self::NoLiveRestore => report.warnings.push(NO_LIVE_RESTORE.to_owned()),
+            Self::CannotRun => report.troubles.push(CANNOT_RUN.to_owned()),
+        }
+    }
+}
+
 /// Looks until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Obstacles {
     pub(crate) seen: watch::Receiver<Obstacle>,
     /// What `network doctor` should say of the engine.
-    pub(crate) warning: watch::Receiver<Option<&'static str>>,
+    pub(crate) warning: watch::Receiver<Option<EngineFault>>,
     tell: watch::Sender<Obstacle>,
     disks: Disks,
     _looking: JoinSet<()>,
@@ -54,13 +72,15 @@ struct Disks(Arc<Mutex<Vec<PathBuf>>>);
 
 impl Obstacles {
     /// * `engine` - socket of the Docker Engine by which new tasks run, if they do.
-    pub(crate) fn watch(state_dir: PathBuf, engine: Option<PathBuf>) -> Self {
+    /// * `tests_engine` - as in the agent's configuration.
+    pub(crate) fn watch(state_dir: PathBuf, engine: Option<PathBuf>, tests_engine: bool) -> Self {
         // Before the first session: a daemon that starts on a full disk gets no tasks.
         let (tell, seen) = watch::channel(on_disk(&state_dir, false));
+        let test_in = tests_engine.then(|| state_dir.clone());
         let disks = Disks(Arc::new(Mutex::new(vec![state_dir])));
         let mut looking = JoinSet::new();
         let (warn, warning) = watch::channel(None);
-        let settings = watch_settings(engine.clone(), warn);
+        let settings = watch_settings(engine.clone(), test_in, warn);
         let obstacles = look(engine, disks.clone(), tell.clone());
         looking.spawn(supervise("obstacles", async { tokio::join!(obstacles, settings).0 }));
         Self { seen, warning, tell, disks, _looking: looking }
@@ -92,11 +112,24 @@ fn publish(tell: &watch::Sender<Obstacle>, found: Obstacle) -> bool {
     })
 }
 
-async fn watch_settings(engine: Option<PathBuf>, warn: watch::Sender<Option<&'static str>>) {
+/// * `test_in` - the state directory, if the engine is to run a test container until one passes.
+async fn watch_settings(
+    engine: Option<PathBuf>,
+    mut test_in: Option<PathBuf>,
+    warn: watch::Sender<Option<EngineFault>>,
+) {
     let Some(socket) = engine else { return };
     loop {
         if let Some(is_on) = docker::live_restore(&socket).await {
-            warn.send_replace((!is_on).then_some(NO_LIVE_RESTORE));
+            if let Some(dir) = &test_in {
+                match docker::refusal(&socket, dir).await {
+                    None => test_in = None,
+                    Some(_) if *warn.borrow() == Some(EngineFault::CannotRun) => {}
+                    Some(error) => tracing::warn!(error, "the Docker Engine cannot run tasks"),
+                }
+            }
+            let other = (!is_on).then_some(EngineFault::NoLiveRestore);
+            warn.send_replace(test_in.as_ref().map(|_| EngineFault::CannotRun).or(other));
         }
         sleep(SETTINGS_INTERVAL).await;
     }

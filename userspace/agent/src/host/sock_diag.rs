@@ -1,4 +1,4 @@
-//! Socket diagnostics (`sock_diag(7)`): what the kernel knows of a task's TCP sockets.
+//! Socket diagnostics (`sock_diag(7)`): what the kernel knows of a task's sockets.
 //!
 //! The task sees nothing of it, and the kernel has responded by the time that a request is sent.
 
@@ -11,7 +11,9 @@ use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayl
 use netlink_packet_sock_diag::inet::{
     ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags,
 };
-use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage, TCP_LISTEN};
+use netlink_packet_sock_diag::{
+    AF_INET, AF_INET6, IPPROTO_TCP, IPPROTO_UDP, SockDiagMessage, TCP_LISTEN,
+};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, send, socket,
 };
@@ -28,6 +30,15 @@ pub(crate) type Ends = (SocketAddr, SocketAddr);
 #[derive(Debug)]
 pub(crate) struct SockDiag(OwnedFd);
 
+/// Returns a remote end of the same family that no connection has.
+const fn anybody(own: SocketAddr) -> SocketAddr {
+    let any = match own {
+        SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    };
+    SocketAddr::new(any, 0)
+}
+
 impl SockDiag {
     pub(crate) fn open(netns: &OwnedFd) -> io::Result<Self> {
         netns::inside(netns, || Ok(Self::here()?))
@@ -42,23 +53,28 @@ impl SockDiag {
     /// The queue of the socket that would get a connection to an address and port, if there is one.
     /// It costs one hash lookup.
     pub(crate) fn listener(&self, address: Ipv4Addr, port: u16) -> io::Result<Option<Queue>> {
-        let found = self.find(((address, port).into(), (Ipv4Addr::UNSPECIFIED, 0).into()))?;
+        let found =
+            self.find(IPPROTO_TCP, ((address, port).into(), (Ipv4Addr::UNSPECIFIED, 0).into()))?;
         Ok(found.map(|it| Queue { port, waiting: it.recv_queue, backlog: it.send_queue }))
     }
 
-    /// Whether a socket would get a connection to an IPv6 address and port.
-    pub(crate) fn listens_at(&self, address: Ipv6Addr, port: u16) -> io::Result<bool> {
-        self.only_listens((address, port), (Ipv6Addr::UNSPECIFIED, 0))
+    /// Whether the socket that would get a client's segment only listens. `None` means that there
+    /// is no such socket.
+    ///
+    /// * `client` - of the same family as `own`. `None` stands for a new one.
+    pub(crate) fn is_listener(
+        &self,
+        own: SocketAddr,
+        client: Option<SocketAddr>,
+    ) -> io::Result<Option<bool>> {
+        let found = self.find(IPPROTO_TCP, (own, client.unwrap_or_else(|| anybody(own))))?;
+        Ok(found.map(|it| it.state == TCP_LISTEN))
     }
 
-    /// Whether a socket listens at `own`, and has no connection with `client`. IPv4 addresses are
-    /// given in their mapped form.
-    pub(crate) fn only_listens(
-        &self,
-        own: (Ipv6Addr, u16),
-        client: (Ipv6Addr, u16),
-    ) -> io::Result<bool> {
-        Ok(self.find((own.into(), client.into()))?.is_some_and(|it| it.state == TCP_LISTEN))
+    /// Whether a UDP socket would get a new client's datagram.
+    pub(crate) fn receives_datagrams(&self, own: SocketAddr) -> io::Result<bool> {
+        // For UDP, the kernel takes the ends the other way round.
+        Ok(self.find(IPPROTO_UDP, (anybody(own), own))?.is_some())
     }
 
     /// The incoming connections whose handshake is incomplete. The kernel walks its whole table of
@@ -78,7 +94,7 @@ impl SockDiag {
     }
 
     /// Looks up the socket that would get a segment between these ends.
-    fn find(&self, (local, remote): Ends) -> io::Result<Option<InetResponseHeader>> {
+    fn find(&self, protocol: u8, (local, remote): Ends) -> io::Result<Option<InetResponseHeader>> {
         let id = SocketId {
             source_address: local.ip(),
             source_port: local.port(),
@@ -88,7 +104,7 @@ impl SockDiag {
             // This is `INET_DIAG_NOCOOKIE`.
             cookie: [0xff; 8],
         };
-        self.request(NLM_F_REQUEST, StateFlags::all(), id)?;
+        self.request(protocol, NLM_F_REQUEST, StateFlags::all(), id)?;
         let mut found = Vec::new();
         match self.receive(&mut [0; 1024], &mut found) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -100,7 +116,7 @@ impl SockDiag {
     fn dump(&self, states: &StateFlags) -> io::Result<Vec<SocketId>> {
         let (mut found, mut batch) = (Vec::new(), vec![0; BATCH]);
         let mut dump_family = |any| {
-            self.request(NLM_F_REQUEST | NLM_F_DUMP, states.clone(), any)?;
+            self.request(IPPROTO_TCP, NLM_F_REQUEST | NLM_F_DUMP, states.clone(), any)?;
             while self.receive(&mut batch, &mut found)? {}
             io::Result::Ok(())
         };
@@ -114,9 +130,15 @@ impl SockDiag {
         Ok(found.into_iter().map(|socket| socket.socket_id).collect())
     }
 
-    fn request(&self, flags: u16, states: StateFlags, socket_id: SocketId) -> io::Result<()> {
+    fn request(
+        &self,
+        protocol: u8,
+        flags: u16,
+        states: StateFlags,
+        socket_id: SocketId,
+    ) -> io::Result<()> {
         let family = if socket_id.source_address.is_ipv4() { AF_INET } else { AF_INET6 };
-        let (protocol, extensions) = (IPPROTO_TCP, ExtensionFlags::empty());
+        let extensions = ExtensionFlags::empty();
         let request = InetRequest { family, protocol, extensions, states, socket_id };
         let mut message = NetlinkMessage::from(SockDiagMessage::InetRequest(request));
         message.header.flags = flags;
@@ -187,7 +209,10 @@ mod tests {
             let own = (to.parse::<Ipv6Addr>().unwrap(), server.local_addr().unwrap().port());
             let client = TcpStream::connect((own.0.to_canonical(), own.1)).unwrap();
             let _accepted = server.accept().unwrap();
-            let only_listens = |port| socket.only_listens(own, (own.0, port)).unwrap();
+            let only_listens = |port| {
+                let [own, client] = [own.1, port].map(|port| (own.0.to_canonical(), port).into());
+                socket.is_listener(own, Some(client)).unwrap() == Some(true)
+            };
             assert!(!only_listens(client.local_addr().unwrap().port()), "{to} at {any}");
             assert!(only_listens(1), "{to} at {any}");
             drop(server);

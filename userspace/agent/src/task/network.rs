@@ -52,19 +52,17 @@ impl TaskLoop {
     }
 
     /// Leads the published ports to where the task's servers listen now. The returned stream does
-    /// the same for those that listen later.
-    pub(super) async fn steer(&mut self) -> Fuse<BoxStream<'static, Translated>> {
+    /// the same for those that listen later. `None` means that the engine did not respond.
+    pub(super) async fn steer(&mut self) -> Option<Fuse<BoxStream<'static, Translated>>> {
         let (steer, routes) = (self.context.steer.as_ref(), self.context.dataplane.routes.clone());
-        let mut looks = stream::empty().boxed().fuse();
-        if let Some(steering) = Steering::new(&self.task, self.status.pid, steer, routes)
-            && let Ok(netns) = self.controller.netns().await
-        {
-            looks = steering.run(netns).fuse();
-        }
+        let mut looks = match Steering::new(&self.task, steer, routes) {
+            Some(steering) => steering.run(self.controller.netns().await.ok()?).fuse(),
+            None => stream::empty().boxed().fuse(),
+        };
         if let Some(translated) = looks.next().await {
             self.report_translated(&translated);
         }
-        looks
+        Some(looks)
     }
 
     /// Attaches a running task again, however long that takes. Registers it with the name server,

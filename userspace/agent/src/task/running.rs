@@ -138,7 +138,10 @@ impl TaskLoop {
                     // The interface may be a new one.
                     steering = self.steer().await;
                 }
-                Some(translated) = steering.next() => self.report_translated(&translated),
+                () = sleep(RETRY.1), if steering.is_none() => steering = self.steer().await,
+                Some(translated) = async { steering.as_mut()?.next().await } => {
+                    self.report_translated(&translated);
+                }
                 Ok(()) = self.paths.changed(), if !attaching => {
                     let netns = self.controller.netns().await.ok();
                     attaching = netns.is_some();

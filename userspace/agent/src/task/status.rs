@@ -87,7 +87,12 @@ impl TaskLoop {
     }
 
     /// Reports whether a server of the task does not see the real addresses of some clients.
-    pub(super) fn report_translated(&mut self, &Translated { nat64, nat46 }: &Translated) {
+    pub(super) fn report_translated(&mut self, translated: &Translated) {
+        let Translated { nat64, nat46, is_steered } = *translated;
+        // The programs of an earlier daemon stay, and so may their connections.
+        if is_steered || self.status.nat64 || self.status.nat46 {
+            self.context.measured.note_steered(&self.task.id);
+        }
         if (nat64, nat46) != (self.status.nat64, self.status.nat46) {
             self.set_status(TaskStatus { nat64, nat46, ..self.status.clone() });
         }

@@ -96,10 +96,7 @@ impl Monitors {
         }
         let address = address(task).unwrap_or(Ipv4Addr::LOCALHOST);
         let check = ReadyCheck::of(task, address.into(), Some(netns));
-        let others = overlay_addresses(task)
-            .into_iter()
-            .map(IpAddr::V4)
-            .chain(address6(task).map(IpAddr::V6));
+        let others = other_addresses(task).into_iter().chain(address6(task).map(IpAddr::V6));
         match check.map(|check| check.with_fallbacks(others)) {
             Some(check) => self.running.push(Box::pin(check.run(self.findings.clone()))),
             None => self.findings.send_modify(|it| it.is_unchecked = false),
@@ -170,4 +167,11 @@ fn address6(task: &Task) -> Option<Ipv6Addr> {
 fn overlay_addresses(task: &Task) -> Vec<Ipv4Addr> {
     let networks = task.attachments.iter().filter_map(|it| it.address.parse().ok());
     networks.map(Ipv4Network::ip).filter(|it| address(task).is_some_and(|own| own != *it)).collect()
+}
+
+/// Returns the same addresses, and then those of IPv6 on the same networks.
+fn other_addresses(task: &Task) -> Vec<IpAddr> {
+    let ipv6 = task.attachments.iter().filter_map(|it| it.address6.split('/').next()?.parse().ok());
+    let ipv6 = ipv6.filter(|it| address6(task) != Some(*it)).map(IpAddr::V6);
+    overlay_addresses(task).into_iter().map(IpAddr::V4).chain(ipv6).collect()
 }

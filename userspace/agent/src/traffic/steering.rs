@@ -4,7 +4,6 @@
 //! servers listen on both gets no program, and neither does one on `0.0.0.0` in a cluster without
 //! IPv6 addresses. Their packets cost nothing more.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -16,34 +15,40 @@ use shoal_api::{PortConfig, Protocol, Task};
 use shoal_routing::driver::{Steer, Translation};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{address, address6, overlay_addresses};
+use super::{address, address6, other_addresses};
 use crate::dataplane::Routes;
 use crate::host::sock_diag::SockDiag;
-use crate::{network, readiness};
+use crate::network;
 
 /// The first and the longest delay between two looks. No event tells of a new listener.
 const INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+/// The delay once every port has a server, which may still move, as in a reload.
+const SETTLED_INTERVAL: Duration = Duration::from_secs(30);
 /// The delay after an error. Each attempt may cost a run of the verifier.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The ports of a range that are looked at.
+const RANGE_MAX: u32 = 32;
 
 /// Where the servers of a task listen, other than at both of its ingress addresses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Listening {
-    /// A server listens only at this overlay address.
-    hostname: Option<Ipv4Addr>,
+    /// A server listens only at this overlay address, of each family.
+    hostname: (Option<Ipv4Addr>, Option<Ipv6Addr>),
     only_ipv4: bool,
     only_ipv6: bool,
     /// A published port has no server yet.
     is_incomplete: bool,
 }
 
-/// What a task's status says of its translations.
+/// What is translated for a task now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Translated {
     pub(crate) nat64: bool,
     pub(crate) nat46: bool,
+    /// Any program is attached, also one that hides no address.
+    pub(crate) is_steered: bool,
 }
 
 /// A task that has published ports.
@@ -51,29 +56,27 @@ pub(crate) struct Steering {
     task_id: String,
     steer: Steer,
     routes: watch::Receiver<Arc<Routes>>,
-    pid: u32,
     ports: Vec<PortConfig>,
     /// The number of its interface on the ingress network, and its addresses there.
     ingress: (u8, Ipv4Addr, Option<Ipv6Addr>),
-    overlays: Vec<Ipv4Addr>,
+    overlays: Vec<IpAddr>,
     attached: Vec<Translation>,
 }
 
 impl Steering {
     pub(crate) fn new(
         task: &Task,
-        pid: u32,
         steer: Option<&Steer>,
         routes: watch::Receiver<Arc<Routes>>,
     ) -> Option<Self> {
         let ingress = (network::ingress_interface(task)?, address(task)?, address6(task));
         let steer = steer.filter(|_| !task.ports.is_empty())?.clone();
         let (task_id, ports, overlays) =
-            (task.id.clone(), task.ports.clone(), overlay_addresses(task));
-        Some(Self { task_id, steer, routes, pid, ports, ingress, overlays, attached: Vec::new() })
+            (task.id.clone(), task.ports.clone(), other_addresses(task));
+        Some(Self { task_id, steer, routes, ports, ingress, overlays, attached: Vec::new() })
     }
 
-    /// Looks at once, and again until all is settled. Each look yields what is translated then.
+    /// Looks at once, and then again and again. Each look yields what is translated then.
     pub(crate) fn run(self, netns: OwnedFd) -> BoxStream<'static, Translated> {
         let begun = (self, Arc::new(netns), None, INTERVALS.0);
         let looks = stream::unfold(begun, |(mut this, netns, last, delay)| async move {
@@ -82,9 +85,12 @@ impl Steering {
                 Some(Next::Look) => sleep(delay).await,
                 Some(Next::Retry) => sleep(RETRY_INTERVAL).await,
                 Some(Next::AwaitIpv6) => {
-                    drop(this.routes.wait_for(|it| it.serves_ipv6).await.ok()?);
+                    drop(
+                        timeout(SETTLED_INTERVAL, this.routes.wait_for(|it| it.serves_ipv6)).await,
+                    );
+                    this.routes.has_changed().ok()?;
                 }
-                Some(Next::End) => return None,
+                Some(Next::Settled) => sleep(SETTLED_INTERVAL).await,
             }
             let (translated, next) = match this.look(&netns, last.is_none()).await {
                 Ok(done) => done,
@@ -106,11 +112,12 @@ impl Steering {
     ) -> io::Result<(Translated, Next)> {
         let (found, (interface, own, ipv6)) = (self.listening(netns)?, self.ingress);
         let nat64 = found.only_ipv4 && self.routes.borrow().serves_ipv6;
-        let (hostname, ipv6) = (found.hostname, ipv6.filter(|_| found.only_ipv6));
-        let of_ipv4 = hostname.is_some() || ipv6.is_some();
+        let (hostname, ipv6) =
+            (found.hostname, ipv6.filter(|_| found.only_ipv6 || found.hostname.1.is_some()));
+        let is_redirected = hostname.0.is_some() || ipv6.is_some();
         let wanted = [
-            of_ipv4.then_some(Translation::Ipv4Clients { own, hostname, ipv6 }),
-            nat64.then_some(Translation::Nat64),
+            is_redirected.then_some(Translation::Redirect { own, ipv6, hostname }),
+            nat64.then_some(Translation::Nat64 { hostname: hostname.0 }),
         ];
         for translation in wanted.into_iter().flatten() {
             if !self.attached.contains(&translation) {
@@ -125,41 +132,63 @@ impl Steering {
         let next = match () {
             () if found.is_incomplete || is_early => Next::Look,
             () if found.only_ipv4 && !nat64 => Next::AwaitIpv6,
-            () => Next::End,
+            () => Next::Settled,
         };
-        Ok((Translated { nat64, nat46: found.only_ipv6 }, next))
+        let is_steered = !self.attached.is_empty();
+        Ok((Translated { nat64, nat46: found.only_ipv6, is_steered }, next))
     }
 
     fn listening(&self, netns: &OwnedFd) -> io::Result<Listening> {
-        let (tcp, (_, own, own6)) = (SockDiag::open(netns)?, self.ingress);
-        let has_udp = self.ports.iter().any(|it| it.protocol() == Protocol::Udp);
-        let udp =
-            if has_udp { readiness::listeners(self.pid, Protocol::Udp) } else { BTreeSet::new() };
+        let (sockets, (_, own, own6)) = (SockDiag::open(netns)?, self.ingress);
         let mut found = Listening::default();
         for published in &self.ports {
-            let port = u16::try_from(published.target_port).map_err(io::Error::other)?;
-            let listens = |address: IpAddr| match (published.protocol(), address) {
-                (Protocol::Tcp, IpAddr::V4(it)) => Ok(tcp.listener(it, port)?.is_some()),
-                (Protocol::Tcp, IpAddr::V6(it)) => tcp.listens_at(it, port),
-                // The table does not say whether a socket on `::` refuses IPv4, and few do.
-                (Protocol::Udp, _) => Ok(udp.iter().any(|&(it, other)| {
-                    let is_wildcard = it.is_unspecified() && (it.is_ipv6() || address.is_ipv4());
-                    other == u32::from(port) && (is_wildcard || it.to_canonical() == address)
-                })),
-            };
-            // The overlays come first: a server that binds all addresses between two lookups must
-            // not seem to have only an overlay address.
-            let overlay = self.overlays.iter().find(|it| listens((**it).into()).unwrap_or(false));
-            let ipv6 = own6.map(|it| listens(it.into())).transpose()?;
-            let (at_own, at_overlay) = (listens(own.into())?, overlay.is_some());
-            found.hostname = found.hostname.or_else(|| overlay.copied().filter(|_| !at_own));
-            found.only_ipv4 |= (at_own || at_overlay) && ipv6 == Some(false);
-            found.only_ipv6 |= !(at_own || at_overlay) && ipv6 == Some(true);
             // A server may open the ports of a range only for each call.
-            found.is_incomplete |=
-                !(at_own || at_overlay || ipv6 == Some(true)) && published.ports() == 1;
+            let first = published.target_port;
+            for port in (first..first + published.ports().min(RANGE_MAX)).flat_map(u16::try_from) {
+                let listens = |address: IpAddr| match published.protocol() {
+                    Protocol::Tcp => {
+                        Ok(sockets.is_listener((address, port).into(), None)?.is_some())
+                    }
+                    Protocol::Udp => sockets.receives_datagrams((address, port).into()),
+                };
+                let is_open = found.add(&listens, (own, own6), &self.overlays)?;
+                found.is_incomplete |= !is_open && published.ports() == 1;
+            }
         }
         Ok(found)
+    }
+}
+
+impl Listening {
+    /// Adds where one port's server listens, and returns whether it has one.
+    fn add(
+        &mut self,
+        listens: &dyn Fn(IpAddr) -> io::Result<bool>,
+        (own, own6): (Ipv4Addr, Option<Ipv6Addr>),
+        overlays: &[IpAddr],
+    ) -> io::Result<bool> {
+        // The overlays come first: a server that binds all addresses between two lookups must not
+        // seem to have only an overlay address.
+        let bound = Vec::from_iter(overlays.iter().filter(|it| listens(**it).unwrap_or(false)));
+        let at_own6 = own6.map(|it| listens(it.into())).transpose()?.unwrap_or(false);
+        let at_own = listens(own.into())?;
+        let (mut has_ipv4, mut has_ipv6) = (at_own, at_own6);
+        for address in bound {
+            match *address {
+                IpAddr::V4(it) if !has_ipv4 => {
+                    self.hostname.0.get_or_insert(it);
+                    has_ipv4 = true;
+                }
+                IpAddr::V6(it) if !has_ipv6 => {
+                    self.hostname.1.get_or_insert(it);
+                    has_ipv6 = true;
+                }
+                _ => {}
+            }
+        }
+        self.only_ipv4 |= has_ipv4 && !has_ipv6 && own6.is_some();
+        self.only_ipv6 |= has_ipv6 && !has_ipv4;
+        Ok(has_ipv4 || has_ipv6)
     }
 }
 
@@ -170,5 +199,5 @@ enum Next {
     Retry,
     /// A server listens only on IPv4, but no node has an IPv6 address yet.
     AwaitIpv6,
-    End,
+    Settled,
 }

@@ -2,8 +2,10 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ipnetwork::IpNetwork;
 use shoal_api::{Predefined, Task};
@@ -28,6 +30,10 @@ static CGROUPS: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
 pub(super) struct Source {
     /// One for each of its networks.
     pub(super) keys: Vec<TaskKey>,
+    /// All its addresses, of both families.
+    addresses: Vec<IpAddr>,
+    /// Programs inside it may lead a flow to any of those.
+    pub(super) is_steered: AtomicBool,
     /// Its first process's directory in `/proc`.
     process: PathBuf,
     /// On the host's network, the counters of its namespace are not its own.
@@ -52,6 +58,8 @@ impl Source {
             let address = attachment.address.parse::<IpNetwork>().ok()?.ip();
             Some(TaskKey::new(attachment.vni, &address_bytes(address)))
         });
+        let addresses = task.attachments.iter().flat_map(|it| [&it.address, &it.address6]);
+        let addresses = addresses.filter_map(|it| Some(it.parse::<IpNetwork>().ok()?.ip()));
         let process = PathBuf::from(format!("/proc/{pid}"));
         // Without cgroups, a task stays in the daemon's.
         let cgroup =
@@ -59,6 +67,8 @@ impl Source {
         let has_network = task.predefined_network() != Some(Predefined::Host);
         Self {
             keys: keys.collect(),
+            addresses: addresses.collect(),
+            is_steered: AtomicBool::new(false),
             process,
             has_network,
             is_forwarder: task.is_forwarder(),
@@ -109,6 +119,11 @@ impl Source {
             return sent.map(|bytes| bytes / SEGMENT_BYTES_MIN);
         }
         tcp(&read(self.process.join("net/snmp"))?, ["OutSegs"])[0]
+    }
+
+    /// The addresses at which a flow's socket may be, besides the one that the flow names.
+    pub(super) fn steered_to(&self) -> Vec<IpAddr> {
+        if self.is_steered.load(Ordering::Relaxed) { self.addresses.clone() } else { Vec::new() }
     }
 
     /// Its TCP sockets, unless it may translate addresses, as a nested container engine does.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -100,6 +101,13 @@ impl MeasuredTasks {
         let mut state = self.state.lock();
         state.running.insert(task.id.clone(), measured);
         state.generation += 1;
+    }
+
+    /// Notes that programs inside a task translate its flows, or have done so.
+    pub(crate) fn note_steered(&self, task_id: &str) {
+        if let Some(source) = self.source(task_id) {
+            source.is_steered.store(true, Ordering::Relaxed);
+        }
     }
 
     /// The task has ended, and its interfaces are still there.

@@ -13,12 +13,13 @@ use aya::programs::{SchedClassifier, TcAttachType};
 use aya::{Ebpf, EbpfLoader};
 use nix::net::if_::if_nametoindex;
 use parking_lot::Mutex;
-use shoal_datapath::steering::ipv4_clients::TaskAddresses;
+use shoal_datapath::steering::TaskAddresses;
 use shoal_routing::driver::Translation;
 
 use crate::attach::clsact::{PRIORITY, attach_clsact_at};
 use crate::bpf::sys;
 use crate::error::Error;
+use crate::host::pseudo_addresses::SECRET;
 
 static OBJECT: &[u8] = aya::include_bytes_aligned!(concat!(env!("OUT_DIR"), "/steer.o"));
 const RECENT: &str = "NAT64_RECENT";
@@ -33,7 +34,7 @@ const NAT64: Pair = [
     ("nat64_out_tc", TcAttachType::Egress, PRIORITY + 1),
     ("nat64_in_tc", TcAttachType::Ingress, PRIORITY),
 ];
-const IPV4_CLIENTS: Pair = [
+const REDIRECT: Pair = [
     ("steer_out_tc", TcAttachType::Egress, PRIORITY),
     ("steer_in_tc", TcAttachType::Ingress, PRIORITY + 1),
 ];
@@ -43,7 +44,7 @@ type Cause = Box<dyn StdError + Send + Sync>;
 pub(crate) struct Steerer {
     pins: PathBuf,
     handle: TcHandle,
-    /// All tasks share these programs, which are loaded for the first that needs them.
+    /// Tasks without a server on their hostname share these programs, once the first needs them.
     nat64: Mutex<Option<Ebpf>>,
 }
 
@@ -60,7 +61,7 @@ impl Steerer {
         translation: Translation,
     ) -> Result<(), Error> {
         let interface = format!("eth{interface}");
-        let pair = if translation == Translation::Nat64 { NAT64 } else { IPV4_CLIENTS };
+        let pair = if matches!(translation, Translation::Nat64 { .. }) { NAT64 } else { REDIRECT };
         let attach = |ebpf: &mut Ebpf| {
             sys::in_netns(netns, || {
                 let index = if_nametoindex(interface.as_str())?;
@@ -70,34 +71,38 @@ impl Steerer {
                 }))
             })?
         };
-        let attached = || -> Result<(), Cause> {
-            let Translation::Ipv4Clients { own, hostname, ipv6 } = translation else {
+        let attached = || match translation {
+            Translation::Nat64 { hostname: None } => {
                 let mut shared = self.nat64.lock();
-                let ebpf = shared.take().map_or_else(|| self.load_nat64(), Ok)?;
-                return attach(shared.insert(ebpf));
-            };
-            let addresses = TaskAddresses {
-                ipv6: ipv6.map(|it| it.octets()).unwrap_or_default(),
-                ipv4: own.into(),
-                hostname: hostname.map(u32::from).unwrap_or_default(),
-            };
-            let mut loader = EbpfLoader::new();
-            // These programs use no map.
-            loader.override_global("ADDRESSES", &addresses, true).map_max_entries(RECENT, 1);
-            attach(&mut load(&mut loader, pair)?)
+                let ebpf = shared.take().map_or_else(|| self.load_nat64(0), Ok)?;
+                attach(shared.insert(ebpf))
+            }
+            Translation::Nat64 { hostname: Some(it) } => attach(&mut self.load_nat64(it.into())?),
+            Translation::Redirect { own, ipv6, hostname } => {
+                let addresses = TaskAddresses {
+                    ipv6: ipv6.map(|it| it.octets()).unwrap_or_default(),
+                    hostname6: hostname.1.map(|it| it.octets()).unwrap_or_default(),
+                    ipv4: own.into(),
+                    hostname: hostname.0.map(u32::from).unwrap_or_default(),
+                };
+                let mut loader = EbpfLoader::new();
+                // These programs use no map.
+                loader.override_global("ADDRESSES", &addresses, true).map_max_entries(RECENT, 1);
+                attach(&mut load(&mut loader, pair)?)
+            }
         };
         attached().map_err(|cause| Error::Attach { program: pair[1].0, interface, cause })
     }
 
-    fn load_nat64(&self) -> Result<Ebpf, Cause> {
-        // The boot ID is random, unknown to clients, and lasts as long as any task does.
-        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.replace('-', "");
-        let secret = u64::from_str_radix(boot_id.get(16..32).unwrap_or_default(), 16)?;
+    fn load_nat64(&self, hostname: u32) -> Result<Ebpf, Cause> {
+        let secret = SECRET.ok_or("cannot read the kernel's boot ID")?;
+        let addresses = TaskAddresses { hostname, ..TaskAddresses::default() };
         fs::create_dir_all(&self.pins)?;
         let mut loader = EbpfLoader::new();
         for map in [RECENT, SOCKETS] {
             loader.map_pin_path(map, self.pins.join(map));
         }
+        loader.override_global("ADDRESSES", &addresses, true);
         load(loader.override_global("SECRET", &secret, true), NAT64)
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap, HashSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -28,6 +29,7 @@ use crate::bpf_maps::forwarders::Forwarders;
 use crate::bpf_maps::inner_maps::ServiceReader;
 use crate::bpf_maps::maps::{by_reason, failed, io_failed, open, remove};
 use crate::error::Error;
+use crate::host::pseudo_addresses::translated;
 
 /// For how many seconds one call of [`Meter::log_flows`] keeps the log on.
 const LEASE: u32 = 5;
@@ -224,6 +226,10 @@ impl Meter for MapMeter {
 
     fn occupancy(&self) -> Option<Occupancy> {
         self.walk().inspect_err(|error| debug!(%error, "cannot iterate over the BPF maps")).ok()
+    }
+
+    fn translated(&self, client: IpAddr) -> Option<IpAddr> {
+        translated(client)
     }
 
     fn sweep_flows(&self, is_abandoned: &dyn Fn(&FlowKey) -> bool) -> Option<u64> {

@@ -13,6 +13,7 @@ pub(crate) mod neighbours;
 pub(crate) mod net;
 pub(crate) mod netlink;
 pub(crate) mod ports;
+pub(crate) mod pseudo_addresses;
 pub(crate) mod reserved_ports;
 pub(crate) mod routes;
 pub(crate) mod saved_listeners;

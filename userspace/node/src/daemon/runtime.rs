@@ -27,6 +27,8 @@ pub struct Chosen {
     pub release: Option<String>,
     /// Why the node has this runtime.
     pub reason: &'static str,
+    /// `auto` has taken it from the node's past, without a test.
+    pub is_inherited: bool,
 }
 
 /// `native`, or `docker 29.3.1`.
@@ -49,6 +51,7 @@ pub async fn choose(config: &Config) -> Chosen {
             .or_else(|| Some((past::of_tasks(&config.state_dir)?, "its tasks last ran with it")))
             .or_else(|| Some((past::of_volumes(&config.state_dir)?, "it has this node's volumes"))),
     };
+    let is_inherited = config.runtime == Setting::Auto && known.is_some();
     let mut engine = match known {
         Some((Runtime::Native, _)) => Presence::Absent,
         _ => docker::presence(socket).await,
@@ -72,7 +75,7 @@ pub async fn choose(config: &Config) -> Chosen {
     {
         warn!(%error, "failed to store the choice of runtime");
     }
-    let chosen = Chosen { runtime, release: engine.release(), reason };
+    let chosen = Chosen { runtime, release: engine.release(), reason, is_inherited };
     if runtime == Runtime::Docker && chosen.release.is_none() {
         warn!(socket = %socket.display(), "no Docker Engine responds: tasks wait for it");
     }

@@ -41,6 +41,10 @@ const NODE: &str = "shoal.node";
 /// Label with the task's id.
 pub(super) const TASK: &str = "shoal.task";
 
+/// The name of the container that shows an image's settings, and the lock for that name.
+const INSPECTED: &str = "shoal-image-settings";
+static INSPECTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// Seconds until an engine begins to answer. Starting a container may take long on a slow disk.
 const TIMEOUT_S: u64 = 120;
 /// First and longest delay between tries of an engine that is away.
@@ -396,15 +400,20 @@ impl Engine {
         if let Some(config) = found.config() {
             return Ok(Some(config));
         }
-        // A container has them all the same. The engine refuses one of an image without a command.
-        let body = ContainerCreateBody { image: Some(image.into()), ..<_>::default() };
-        let id = match self.create("", body).await {
-            Err(error) if error.is(status::BAD) => return Ok(Some(ImageConfig::default())),
-            created => created?,
-        };
-        let container = self.inspect(&id).await;
-        self.remove(&id).await?;
-        Ok(container?.map(|it| it.config))
+        // A container has them all the same. Its fixed name lets the next call remove a leftover.
+        let _alone = INSPECTING.lock().await;
+        self.remove(INSPECTED).await?;
+        let body = |cmd| ContainerCreateBody { image: Some(image.into()), cmd, ..<_>::default() };
+        let has_command = match self.create(INSPECTED, body(None)).await {
+            Err(error) if error.is(status::BAD) => {
+                self.create(INSPECTED, body(Some(vec!["true".into()]))).await.map(|_| false)
+            }
+            created => created.map(|_| true),
+        }?;
+        let container = self.inspect(INSPECTED).await?;
+        self.remove(INSPECTED).await?;
+        let own = |it: ImageConfig| ImageConfig { cmd: it.cmd.filter(|_| has_command), ..it };
+        Ok(container.map(|it| own(it.config)))
     }
 
     /// Gets an image from its registry.

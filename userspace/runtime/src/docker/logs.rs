@@ -20,6 +20,8 @@ use crate::{ExecutorError, Logs};
 
 /// Between looks for a container that is not there yet, or an engine that is away.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// An engine cuts a long line into pieces of so many bytes.
+const PIECE: usize = 16 << 10;
 /// Records that are given at once, where there are so many. An engine's have 16 KiB at most, and a
 /// manager reads 4 MiB.
 const BATCH: usize = 128;
@@ -184,7 +186,8 @@ impl Following {
         Some(Record {
             timestamp_ns: self.last_ns,
             stream,
-            partial: full.is_none(),
+            // A shorter piece without a line feed is the last of its stream.
+            partial: full.is_none() && text.len() >= PIECE,
             text: full.unwrap_or(text).to_vec(),
         })
     }
@@ -219,11 +222,9 @@ mod tests {
 
     #[test]
     fn lines_of_one_instant_have_times_of_their_own_also_when_they_are_read_again() {
-        let lines = [
-            "1970-01-01T00:00:01.000000005Z a",
-            "1970-01-01T00:00:01.000000005Z b\n",
-            "1970-01-01T00:00:01.000000006Z c d\n",
-        ];
+        let piece = format!("1970-01-01T00:00:01.000000005Z {}", "a".repeat(PIECE));
+        let lines =
+            [&piece, "1970-01-01T00:00:01.000000005Z b\n", "1970-01-01T00:00:01.000000006Z c d"];
         let read = |since| {
             let mut reader = reader(since);
             let records = lines.iter().filter_map(|text| reader.record(line(text)));
@@ -231,7 +232,7 @@ mod tests {
             records.map(fields).collect::<Vec<_>>()
         };
         let all =
-            [(5, true, b"a".to_vec()), (6, false, b"b".to_vec()), (7, false, b"c d".to_vec())];
+            [(5, true, vec![b'a'; PIECE]), (6, false, b"b".to_vec()), (7, false, b"c d".to_vec())];
         assert_eq!(read(0), all);
         assert_eq!(read(SECOND + 6), all[1..]);
     }

@@ -8,7 +8,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
 use std::time::Duration;
 
-use bollard::models::{ContainerCreateBody, HostConfig, Mount, MountType};
+use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount, MountType};
 use bollard::query_parameters::{CreateImageOptions, RemoveImageOptions};
 use futures::TryStreamExt as _;
 use futures::future::BoxFuture;
@@ -57,7 +57,10 @@ async fn run(engine: &Engine, name: &str, dir: &Path) -> Result<(), EngineError>
     let options = CreateImageOptions { from_src, repo, ..CreateImageOptions::default() };
     let layer = bollard::body_full(EMPTY_LAYER.into());
     let import = engine.client().await?.create_image(Some(options), Some(layer), None);
-    import.try_collect::<Vec<_>>().await.map_err(|error| engine.error(error))?;
+    if import.try_collect::<Vec<_>>().await.is_err() {
+        // Tasks need no import, which a plugin may forbid.
+        return Ok(());
+    }
     let mounts = starter::mounts(dir, &task_dir).map(|(source, target)| Mount {
         typ: Some(MountType::BIND),
         source: Some(source.to_string_lossy().into_owned()),
@@ -66,11 +69,13 @@ async fn run(engine: &Engine, name: &str, dir: &Path) -> Result<(), EngineError>
         ..Mount::default()
     });
     let (mounts, network_mode) = (Some(mounts.into()), Some("none".to_owned()));
+    // The engine's own log driver may have a receiver that is down.
+    let log_config = Some(HostConfigLogConfig { typ: Some("none".to_owned()), config: None });
     let body = ContainerCreateBody {
         image: Some(name.to_owned()),
         entrypoint: Some(vec![starter::PROGRAM.to_owned(), "true".to_owned()]),
         network_disabled: Some(true),
-        host_config: Some(HostConfig { mounts, network_mode, ..HostConfig::default() }),
+        host_config: Some(HostConfig { mounts, network_mode, log_config, ..HostConfig::default() }),
         ..ContainerCreateBody::default()
     };
     let id = engine.create(name, body).await?;

@@ -8,22 +8,21 @@ use std::fs;
 use std::path::Path;
 
 use rustix::fs::{XattrFlags, setxattr};
+use shoal_shim::protocol::{SELINUX_ENABLED, SELINUX_SHARED};
 
-/// Every container may use a file with this label, as with Docker's `:z`.
-const FILE: &str = "system_u:object_r:container_file_t:s0";
 /// A container may connect only to sockets of its own type.
 const SOCKET: &str = "system_u:system_r:container_t:s0";
 /// The label of the sockets that this thread creates.
 const NEW_SOCKETS: &str = "/proc/thread-self/attr/sockcreate";
 
 fn is_enabled() -> bool {
-    Path::new("/sys/fs/selinux/enforce").exists()
+    Path::new(SELINUX_ENABLED).exists()
 }
 
 /// Lets containers that have a file mounted use it.
 pub(super) fn share(path: &Path) {
     if is_enabled() {
-        let _ = setxattr(path, "security.selinux", FILE.as_bytes(), XattrFlags::empty());
+        let _ = setxattr(path, "security.selinux", SELINUX_SHARED.as_bytes(), XattrFlags::empty());
     }
 }
 

@@ -58,6 +58,7 @@ pub(super) fn is_installed(state_dir: &Path) -> bool {
 pub(super) fn install(state_dir: &Path, task_dir: &Path) -> io::Result<()> {
     let path = state_dir.join(FILE);
     if fs::read(&path).is_ok_and(|found| found == STARTER) {
+        selinux::share(&path);
         return Ok(());
     }
     // Containers that begin right now keep the one that they have, and other tasks may be at it,

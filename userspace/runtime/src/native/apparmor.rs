@@ -13,8 +13,8 @@ use tokio::process::Command;
 /// The kernel lists the loaded profiles here, if AppArmor is in force.
 const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 /// With `file`, every program that a task runs inherits the profile.
-const RULES: &str =
-    "file, network, unix, capability, mount, remount, umount, pivot_root, signal, ptrace, dbus,";
+const RULES: &str = "file, network, unix, capability, mount, remount, umount, pivot_root, signal, ptrace, dbus, \
+     change_profile,";
 
 /// Loads the profile unless the kernel has it, and returns whether tasks can enter it.
 ///

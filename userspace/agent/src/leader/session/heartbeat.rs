@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use super::call::{Ended, MISSED, answer, refused};
 use crate::data_path::Paths;
 use crate::dataplane::DataplaneClient;
+use crate::host::obstacle::EngineFault;
 use crate::leader::reporter::Reporter;
 use crate::peers::Peers;
 
@@ -38,7 +39,7 @@ pub(super) struct Heartbeat {
     pub(super) reporter: Reporter,
     pub(super) credentials: Credentials,
     pub(super) obstacles: watch::Receiver<Obstacle>,
-    pub(super) engine_warning: watch::Receiver<Option<&'static str>>,
+    pub(super) engine_warning: watch::Receiver<Option<EngineFault>>,
     pub(super) volumes: watch::Receiver<Option<VolumeReport>>,
     pub(super) runtimes: Runtimes,
     pub(super) paths: watch::Receiver<Paths>,
@@ -84,7 +85,9 @@ impl Heartbeat {
             let mut report = reports.borrow_and_update().clone();
             report.encryption.clone_from(&encryption.borrow_and_update());
             self.paths.borrow_and_update().tell(&mut report);
-            report.warnings.extend(self.engine_warning.borrow().map(str::to_owned));
+            if let Some(fault) = *self.engine_warning.borrow() {
+                fault.add_to(&mut report);
+            }
             if let Some(encryption) = &mut report.encryption {
                 let (routes, paths) =
                     (Arc::clone(&self.dataplane.routes.borrow()), self.paths.borrow());

@@ -86,6 +86,7 @@ impl Node {
             runtime: Runtime::Native,
             docker_socket: self.dir.path().join("no-docker.sock"),
             prefer_local_images: false,
+            tests_engine: false,
             volumes: tokio::sync::watch::channel(None).1,
             answer: shoal_agent::TunnelHandler::new(|_| Box::pin(std::future::ready(()))),
         }

@@ -308,7 +308,12 @@ mod tests {
         let mut config = config.unwrap();
         dir.clone_into(&mut config.state_dir);
         let images = crate::daemon::images::of(&config);
-        let native = Chosen { runtime: shoal_runtime::Runtime::Native, release: None, reason: "" };
+        let native = Chosen {
+            runtime: shoal_runtime::Runtime::Native,
+            release: None,
+            reason: "",
+            is_inherited: false,
+        };
         let state = StateDir::open(dir).unwrap();
         let answer = shoal_agent::TunnelHandler::new(|_| Box::pin(std::future::ready(())));
         let cluster = Cluster::new(config, native, state, images, answer, watch::channel(None).1);

@@ -233,6 +233,7 @@ impl Cluster {
             runtime: self.0.runtime.runtime,
             docker_socket: self.0.config.docker_socket.clone(),
             prefer_local_images: self.0.config.image_pull == ImagePull::Missing,
+            tests_engine: self.0.runtime.is_inherited,
             answer: self.0.answer.clone(),
             volumes: self.0.volumes.clone(),
             credentials: credentials.clone(),
