@@ -47,6 +47,33 @@ fn doctor_warns_of_an_engine_without_live_restore() {
 }
 
 #[test]
+fn doctor_reports_an_engine_that_can_no_longer_run_tasks() {
+    needs_root!();
+    let cluster = cluster("dcr", 1, 1);
+    let (lab, state) = (&cluster.lab, cluster.lab.host_dir("n1").join("state"));
+    let engine = cluster.must(lab.engine_pids("n1"))[0];
+    let hide = format!("mount --make-rslave / && mount -t tmpfs -o ro none {}", state.display());
+    cluster.must(lab.sh("n1", &format!("nsenter --target {engine} --mount sh -c '{hide}'")));
+    cluster.must(lab.kill("n1").and_then(|()| lab.start("n1")));
+    cluster.wait("doctor to fail", 40, || {
+        let output = lab.shoal_output("n1", &["doctor"])?;
+        let said = String::from_utf8(output.stdout)?;
+        ensure!(!output.status.success() && said.contains("cannot run a test container"), "{said}");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_size_of_an_engines_volume_is_listed() {
+    needs_root!();
+    let cluster = cluster("dvs", 1, 1);
+    let write = ["run", "--network=none", "-v", "data:/data", IMAGE, "sh", "-c", "echo 1 >/data/a"];
+    cluster.must(cluster.lab.docker("n1", &write));
+    let listed = cluster.shoal(&["volume", "ls", "--size"]);
+    assert!(listed.contains("data") && !listed.contains("N/A"), "{listed}");
+}
+
+#[test]
 fn a_remapped_user_reads_its_private_secret() {
     needs_root!();
     let cluster = Cluster::hosts("dun", 1);

@@ -14,11 +14,12 @@ use shoal_api::{CreateVolumeRequest, Finding, TaskSpec, Volume};
 use tokio::task::spawn_blocking;
 
 pub use self::runtimes::Runtimes;
+use super::disk_usage::bytes_below;
 use super::docker::host::EngineHost;
 use super::findings::Findings;
 use super::mixed::{Runtime, runtime_for};
-use super::native::volumes::Store;
 pub use super::native::volumes::VolumeError;
+use super::native::volumes::{Store, is_plain};
 use super::{api_socket, kernel_settings, native};
 
 impl Runtimes {
@@ -71,7 +72,14 @@ impl Runtimes {
             let listed = spawn_blocking(move || store.list(sizes)).await;
             let mut volumes = listed.map_err(|error| VolumeError::Failed(error.to_string()))?;
             if let Some(engine) = &self.engine {
-                volumes.extend(engine.volumes().await?);
+                let mut listed = engine.volumes().await?;
+                let measured = spawn_blocking(move || {
+                    for volume in listed.iter_mut().filter(|it| sizes && is_plain(it)) {
+                        volume.bytes = Some(bytes_below(volume.mountpoint.clone().into()));
+                    }
+                    listed
+                });
+                volumes.extend(measured.await.map_err(|it| VolumeError::Failed(it.to_string()))?);
             }
             Ok(volumes)
         })

@@ -51,6 +51,11 @@ use crate::task_files::{make_private, replace};
 /// Longest name of a directory in common file systems.
 const NAME_MAX: usize = 255;
 
+/// Whether a volume is only a directory of its host, whose size can be counted.
+pub(crate) fn is_plain(volume: &Volume) -> bool {
+    volume.driver == LOCAL && volume.options.is_empty()
+}
+
 impl Store {
     pub(crate) fn new(state_dir: &Path) -> Self {
         let plugin_dirs = plugin::DIRECTORIES.map(PathBuf::from).into();
@@ -66,8 +71,8 @@ impl Store {
             let mut volume = self.describe(name)?;
             volume.in_use = users.contains_key(name);
             volume.idle = users.get(name).is_some_and(|users| !users.is_mounted);
-            let is_plain = volume.driver == LOCAL && volume.options.is_empty();
-            volume.bytes = (sizes && is_plain).then(|| bytes_below(self.dir(name).join(DATA)));
+            volume.bytes =
+                (sizes && is_plain(&volume)).then(|| bytes_below(self.dir(name).join(DATA)));
             Some(volume)
         };
         names.iter().filter_map(describe).collect()
