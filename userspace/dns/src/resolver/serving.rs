@@ -12,8 +12,9 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -41,6 +42,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two tries where the kernel gives nothing: its reason, such as too many open files,
 /// lasts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// One task's datagrams are answered for this long before those of others get the thread.
+const TIME_SLICE: Duration = Duration::from_micros(500);
 /// How long a server that finishes goes on with its connections and forwarded questions. A search
 /// through several domains can take that long.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -84,11 +87,12 @@ async fn datagrams(
     let socket = Arc::new(socket);
     let mut waiting = JoinSet::new();
     let mut buffer = vec![0; KEPT_MAX];
+    let (mut end, mut busy) = (pin!(end.changed()), Duration::ZERO);
     loop {
         while waiting.try_join_next().is_some() {}
         let received = tokio::select! {
             received = socket.recv_from(&mut buffer) => received,
-            _ = end.changed() => break,
+            _ = &mut end => break,
         };
         let (length, client) = match received {
             Ok(received) => received,
@@ -98,6 +102,7 @@ async fn datagrams(
                 continue;
             }
         };
+        let began = Instant::now();
         let (resolver, question) = (Arc::clone(&resolver), buffer[..length].to_vec());
         let mut answer = Box::pin(async move { resolver.respond(&question, Protocol::Udp).await });
         // A question at which this panics is a task's own trouble.
@@ -105,11 +110,16 @@ async fn datagrams(
         let Ok(at_once) = at_once else { continue };
         if let Some(answer) = at_once {
             send(&socket, client, answer).await;
-            // A flood never lets this task wait, and others are on its thread.
-            yield_now().await;
         } else {
             let socket = Arc::clone(&socket);
             waiting.spawn(async move { send(&socket, client, answer.await).await });
+        }
+        // A flood never lets this task wait, and others are on its thread. Each yield wakes another
+        // thread, which costs more than a query does.
+        busy += began.elapsed();
+        if busy >= TIME_SLICE {
+            busy = Duration::ZERO;
+            yield_now().await;
         }
     }
     while waiting.join_next().await.is_some() {}
