@@ -79,8 +79,7 @@ pub(super) fn take(config: &Config) -> Result<Taken<'_>, MountError> {
     let mut etc = Vec::new();
     for name in &config.etc {
         let tree = bound(Path::new(name), false)?;
-        let read_only = if config.read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
-        set(&tree, name, false, libc::MOUNT_ATTR_NODEV | read_only, libc::MS_PRIVATE)?;
+        set(&tree, name, false, libc::MOUNT_ATTR_NODEV, libc::MS_PRIVATE)?;
         etc.push((Path::new("/etc").join(name), tree));
     }
     Ok(Taken { mounts, image_volumes: &config.image_volumes, etc, files: Vec::new() })

@@ -20,9 +20,12 @@ use crate::common::node::task;
 const OBSERVE: &str = include_str!("observe.sh");
 
 /// The beginnings of the lines that may differ.
-const KNOWN: [&str; 6] = [
+const KNOWN: [&str; 7] = [
     // A native task cannot run programs from `/dev`.
     "mount: /dev nosuid",
+    // With a read-only root, `hosts`, `hostname` and `resolv.conf` stay writable under both of
+    // Shoal's runtimes, because services may rely on that.
+    "mount: /etc/",
     // Older Docker Engines do not mask these.
     "mount: /proc/interrupts is masked",
     "mount: /sys/devices/system/cpu/",
