@@ -20,12 +20,9 @@ use crate::common::node::task;
 const OBSERVE: &str = include_str!("observe.sh");
 
 /// The beginnings of the lines that may differ.
-const KNOWN: [&str; 7] = [
+const KNOWN: [&str; 6] = [
     // A native task cannot run programs from `/dev`.
     "mount: /dev nosuid",
-    // With a read-only root, `hosts`, `hostname` and `resolv.conf` stay writable under both of
-    // Shoal's runtimes, because services may rely on that.
-    "mount: /etc/",
     // Older Docker Engines do not mask these.
     "mount: /proc/interrupts is masked",
     "mount: /sys/devices/system/cpu/",
@@ -37,6 +34,9 @@ const KNOWN: [&str; 7] = [
     // containerd. Docker's overlay2 driver resets it.
     "file: /var directory",
 ];
+/// These lines may differ only with a read-only root. Both of Shoal's runtimes then keep `hosts`,
+/// `hostname` and `resolv.conf` writable, because services may rely on that.
+const WRITABLE_ETC: &str = "mount: /etc/";
 /// The end of a device's line. Only a native task gets its devices as mounts, because all that it
 /// can write to refuses device nodes.
 const DEVICE: &str = " ro nosuid size=64k";
@@ -94,7 +94,8 @@ impl Runtimes {
 
         let [docker, native] = [&expected, &found].map(|text| BTreeSet::from_iter(text.lines()));
         let differences = docker.symmetric_difference(&native);
-        let is_known = |line: &str| KNOWN.iter().any(|it| line.starts_with(it));
+        let of_root = flags.contains("--read-only").then_some(WRITABLE_ETC);
+        let is_known = |line: &str| KNOWN.into_iter().chain(of_root).any(|it| line.starts_with(it));
         let unknown = differences.filter(|line| !is_known(line) && !line.ends_with(DEVICE));
         let only_in = |line| if docker.contains(line) { "Docker" } else { "native" };
         let differences = unknown.map(|line| format!("{line} (only {})", only_in(line))).collect();
