@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::fs::File;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -19,6 +20,8 @@ use shoal_api::{PortConfig, Protocol};
 use shoal_routing::NAME_SERVER;
 use shoal_routing::proc_net::{TCP_LISTEN, UDP_OPEN, local_end};
 use tokio::time::{Instant, sleep};
+
+use crate::host::sock_diag::SockDiag;
 
 /// How long a task may take until it listens on a published TCP port: servers in Java need a while.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -103,8 +106,8 @@ pub(crate) async fn wait(pid: u32, ports: &[PortConfig]) -> Option<Missing> {
     }
 }
 
-/// How many TCP and UDP sockets the process's network namespace has. Unlike its TCP table, for
-/// which the kernel walks the whole host's for milliseconds, this is cheap to read.
+/// How many TCP and UDP sockets the process's network namespace has. This is cheaper to read than
+/// a list of them.
 fn socket_counts(pid: u32) -> Vec<String> {
     let text = read(pid, "sockstat") + &read(pid, "sockstat6");
     let counts = text.lines().filter_map(|line| line.split_once(": inuse ")?.1.split(' ').next());
@@ -140,12 +143,25 @@ pub(crate) async fn later(pid: u32, ports: &[PortConfig]) {
 /// Where the tables cannot be read the process is gone: it must not be taken for one that serves,
 /// and its end is told by whoever waits for that.
 fn listens(pid: u32, port: &PortConfig) -> bool {
-    let (tables, state) = tables(port.protocol());
     // Of a range one is enough: a telephone server opens the others for its calls.
     let targets = port.target_port..port.target_port + port.ports();
     let is_open =
         |(address, other): (IpAddr, u32)| targets.contains(&other) && !address.is_loopback();
-    tables.iter().any(|table| sockets(&read(pid, table), state).any(is_open))
+    open_sockets(pid, port.protocol()).into_iter().any(is_open)
+}
+
+/// The local ends of the sockets that take new clients.
+fn open_sockets(pid: u32, protocol: Protocol) -> Vec<(IpAddr, u32)> {
+    // For `/proc/net/tcp`, the kernel also walks the whole host's table of connections, which takes
+    // milliseconds. It is read only without the rights or the module for socket diagnostics.
+    if protocol == Protocol::Tcp
+        && let Ok(netns) = File::open(format!("/proc/{pid}/ns/net"))
+        && let Ok(found) = SockDiag::open(&netns.into()).and_then(|it| it.listeners())
+    {
+        return found.into_iter().map(|(port, address)| (address, port.into())).collect();
+    }
+    let (tables, state) = tables(protocol);
+    tables.map(|table| read(pid, table)).iter().flat_map(|table| sockets(table, state)).collect()
 }
 
 fn tables(protocol: Protocol) -> ([&'static str; 2], &'static str) {
@@ -158,9 +174,7 @@ fn tables(protocol: Protocol) -> ([&'static str; 2], &'static str) {
 /// The addresses and ports on which the process's network namespace listens.
 #[must_use]
 pub fn listeners(pid: u32, protocol: Protocol) -> BTreeSet<(IpAddr, u32)> {
-    let (tables, state) = tables(protocol);
-    let tables = tables.map(|table| read(pid, table));
-    let found = tables.iter().flat_map(|table| sockets(table, state));
+    let found = open_sockets(pid, protocol).into_iter();
     // The task's name server is the node's, not the task's.
     found.filter(|(address, _)| *address != IpAddr::from(NAME_SERVER)).collect()
 }

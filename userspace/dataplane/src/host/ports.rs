@@ -51,10 +51,15 @@ pub(crate) struct Ports {
     troubles: BTreeMap<u32, String>,
     /// Whether some are served without being reserved, because there are too many.
     too_many: bool,
+    /// What `bound` was made for, if no socket is missing from it.
+    reserved_for: Option<Reserved>,
     saved: SavedListeners,
     /// When the host began to shut down.
     shutdown_at: Option<Instant>,
 }
+
+/// A plan's frontends on all addresses and on one, and the node's addresses.
+type Reserved = (BTreeMap<u32, Frontend>, BTreeMap<BoundKey, Frontend>, BTreeMap<IpAddr, u32>);
 
 impl Ports {
     /// * `file` - of the [`SavedListeners`], which have [`FREE_FOR`] from `now` on to listen again.
@@ -64,6 +69,7 @@ impl Ports {
             left: BTreeMap::new(),
             troubles: BTreeMap::new(),
             too_many: false,
+            reserved_for: None,
             saved: SavedListeners::load(file, now),
             shutdown_at: None,
         }
@@ -110,7 +116,8 @@ impl Ports {
         for port in &restored {
             self.left.entry(*port).or_insert(started);
         }
-        let may_conflict = plan.frontends.keys().any(|key| not_served(key) != 0);
+        let is_served = (&plan.frontends, &plan.bound) == (&held.frontends, &held.bound);
+        let may_conflict = !is_served && plan.frontends.keys().any(|key| not_served(key) != 0);
         let found = if may_conflict { servers() } else { Vec::new() };
         self.left.extend(listening(&found, serving).into_iter().map(|port| (port, now)));
         self.left.retain(|(key, bit), seen| {
@@ -169,10 +176,15 @@ impl Ports {
 
     /// Binds the TCP ports that are served, and lets go of the others.
     fn reserve(&mut self, plan: &Plan, serving: &BTreeMap<IpAddr, u32>) {
+        // Most plans change only backends.
+        let inputs = (&plan.frontends, &plan.bound, serving);
+        if self.reserved_for.as_ref().is_some_and(|it| (&it.0, &it.1, &it.2) == inputs) {
+            return;
+        }
         self.bound.retain(|key, _| taken(plan, *key).is_some());
         let bound: usize = self.bound.values().map(BTreeMap::len).sum();
         let mut room = most_reserved().saturating_sub(bound);
-        let mut too_many = false;
+        let (mut too_many, mut is_complete) = (false, true);
         let tcp = |key: &u32| key >> 16 == Protocol::Tcp.index();
         for (key, frontend) in
             plan.frontends.iter().filter(|(key, it)| tcp(key) && !it.is_host_network())
@@ -199,6 +211,8 @@ impl Ports {
                 if let Some(socket) = bind_to(SocketAddr::new(address, port(*key))) {
                     bound.insert(address, socket);
                     room -= 1;
+                } else {
+                    is_complete = false;
                 }
             }
         }
@@ -206,6 +220,8 @@ impl Ports {
             warn!("the open file limit is too low to reserve all published ports on the host");
         }
         self.too_many = too_many;
+        self.reserved_for = (is_complete && !too_many)
+            .then(|| (plan.frontends.clone(), plan.bound.clone(), serving.clone()));
     }
 }
 
