@@ -87,6 +87,8 @@ pub struct Convergence {
     pub spec_version: u64,
     /// How long tasks are to be watched for failure.
     pub monitor: Duration,
+    /// When the newest task was created, by the leader's clock.
+    pub newest_task_ns: u64,
     /// What the user must do next, if the update waits as a canary.
     pub canary: Option<String>,
 }
@@ -103,6 +105,16 @@ impl Convergence {
             return self;
         }
         Self { done: self.completed, monitor: Duration::ZERO, ..self }
+    }
+
+    /// Monitors nothing if a write has started no task, and asks nothing new of those that run. A
+    /// new port is monitored, because a node reports only later that the tasks do not listen on it.
+    pub fn after(self, written: &Service) -> Self {
+        let specs = written.spec.as_ref().zip(written.previous_spec.as_ref());
+        let leaves_tasks_alone = written.update_status.is_none()
+            && specs.is_some_and(|(now, before)| now.ports() == before.ports())
+            && written.meta.as_ref().is_some_and(|it| self.newest_task_ns < it.updated_at_ns);
+        Self { monitor: if leaves_tasks_alone { Duration::ZERO } else { self.monitor }, ..self }
     }
 
     /// Whether tasks are replaced at this time, or watched after that.
@@ -216,6 +228,7 @@ pub fn evaluate(snapshot: &Snapshot<'_>) -> Convergence {
         }),
         slots: shown(mode, &slots),
         spec_version: service.spec_version,
+        newest_task_ns: slots.values().map(|tasks| created_at(tasks[0])).max().unwrap_or(0),
         update: (status.state(), status.message),
         member_wait: service.member_wait(),
         ..counted

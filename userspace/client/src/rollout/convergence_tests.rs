@@ -340,3 +340,23 @@ fn an_update_is_watched_as_long_as_its_config_says() {
     assert!(convergence.updating() && convergence.rolls_back() && !convergence.updated());
     assert!(world.update(UpdateState::RollbackCompleted).evaluate().updated());
 }
+
+#[test]
+fn only_a_change_that_starts_tasks_or_publishes_a_port_is_monitored() {
+    let changed = || {
+        let mut world = World::new(1).task(1, 11, TaskState::Running, "");
+        world.service.previous_spec = world.service.spec.clone();
+        world.service.meta.as_mut().unwrap().updated_at_ns = 12;
+        world
+    };
+    let is_monitored = |world: World| !world.evaluate().after(&world.service).monitor.is_zero();
+    assert!(!is_monitored(changed()));
+    assert!(is_monitored(World::new(1).task(1, 11, TaskState::Running, "")));
+    assert!(is_monitored(changed().update(UpdateState::Updating)));
+    assert!(is_monitored(changed().task(2, 12, TaskState::Running, "")));
+    let mut published = changed();
+    let ports = vec![shoal_api::PortConfig::default()];
+    published.service.spec.as_mut().unwrap().endpoint =
+        Some(shoal_api::EndpointSpec { ports, ..<_>::default() });
+    assert!(is_monitored(published));
+}
