@@ -82,7 +82,8 @@ pub(super) fn is_avoided(cluster: &Cluster, fault: Signal) {
     println!("{fault}: the last failed request began after {last:?}");
     let late = asks.iter().filter(|ask| ask.sent >= began + Duration::from_secs(5));
     let (failed, all) = (late.clone().filter(|ask| ask.outcome.is_err()).count(), late.count());
-    assert!(last.is_some() && all > 100 && failed * 100 < all, "{fault}: {failed} of {all} fail");
+    let is_avoided = last.is_some() && all > 100 && failed * 100 < all;
+    cluster.must(is_avoided.ok_or_else(|| anyhow::anyhow!("{fault}: {failed} of {all} fail")));
 }
 
 /// Waits until `service ps` has a text so many times.
