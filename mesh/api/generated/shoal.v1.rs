@@ -3829,13 +3829,17 @@ pub struct ListTasksResponse {
     pub tasks: ::prost::alloc::vec::Vec<Task>,
 }
 /// Selects the objects of one kind that a user can mean by these words: those that have a word as
-/// their id or name, and those whose id begins with one.
+/// their id or name, and those whose id begins with one. A task is also selected by
+/// its container's id.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindRequest {
     #[prost(enumeration = "Kind", tag = "1")]
     pub kind: i32,
     #[prost(string, repeated, tag = "2")]
     pub words: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For a word that means no service or task, adds the one with the most similar name.
+    #[prost(bool, tag = "3")]
+    pub suggest: bool,
 }
 /// Without secrets, and without the data of configs.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8588,8 +8592,8 @@ pub struct PullProgress {
 /// A piece of the archive.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoadImagesPiece {
-    #[prost(bytes = "vec", tag = "1")]
-    pub data: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LoadImagesResponse {
@@ -14705,8 +14709,8 @@ pub struct ProxyPiece {
     /// Only in a node's first message: the connection that it takes.
     #[prost(string, tag = "2")]
     pub connection_id: ::prost::alloc::string::String,
-    #[prost(bytes = "vec", tag = "3")]
-    pub data: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
     /// This end has said all. A stream that ends without it broke off.
     #[prost(bool, tag = "4")]
     pub done: bool,
@@ -15527,8 +15531,8 @@ pub struct VolumeRef {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumePiece {
     /// May be empty, to show that the sender is alive.
-    #[prost(bytes = "vec", tag = "1")]
-    pub data: ::prost::alloc::vec::Vec<u8>,
+    #[prost(bytes = "bytes", tag = "1")]
+    pub data: ::prost::bytes::Bytes,
     #[prost(bool, tag = "2")]
     pub last: bool,
     /// Estimated size of the archive, or 0.
@@ -15548,6 +15552,9 @@ pub struct ExportVolumeRequest {
     /// Go on although another copy has taken its place.
     #[prost(bool, tag = "3")]
     pub outdated: bool,
+    /// End with an XXH3 checksum instead of the SHA-256 that release 0.3.0 verifies.
+    #[prost(bool, tag = "4")]
+    pub xxh3: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportVolumeRequest {
@@ -15562,6 +15569,114 @@ pub struct ImportVolumeRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportVolumeResponse {}
+/// The first message names the volume. Each later one asks for a round: the changes since the round
+/// before, up to a last piece.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SendVolumeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<VolumeRef>,
+    /// The round fails if the volume is mounted or changes, and no other follows it.
+    #[prost(bool, tag = "2")]
+    pub is_final: bool,
+}
+/// The first message names the volume. The later ones carry the pieces of the rounds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReceiveVolumeRequest {
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<VolumeRef>,
+    /// In the first message: replace the files of a volume that is not empty.
+    #[prost(bool, tag = "2")]
+    pub replace: bool,
+    #[prost(message, optional, tag = "3")]
+    pub piece: ::core::option::Option<VolumePiece>,
+    /// With a round's last piece: verify the copy, and make it the volume.
+    #[prost(bool, tag = "4")]
+    pub commit: bool,
+}
+/// A round is on disk.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReceiveVolumeResponse {}
+/// The data of a round is a sequence of these, each after its length in four bytes. Paths come depth
+/// first, and each change follows the entries of all directories around it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeChange {
+    #[prost(oneof = "volume_change::Change", tags = "1, 2, 3, 4, 5")]
+    pub change: ::core::option::Option<volume_change::Change>,
+}
+/// Nested message and enum types in `VolumeChange`.
+pub mod volume_change {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "1")]
+        Start(super::VolumeRoundStart),
+        #[prost(message, tag = "2")]
+        Entry(super::VolumeEntry),
+        #[prost(message, tag = "3")]
+        Blocks(super::VolumeBlocks),
+        /// The path of a file or directory that no longer exists.
+        #[prost(bytes, tag = "4")]
+        Remove(::prost::alloc::vec::Vec<u8>),
+        /// Ends the round, with the digest that the whole copy must have now.
+        #[prost(fixed64, tag = "5")]
+        Digest(u64),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeRoundStart {
+    #[prost(btree_map = "string, string", tag = "1")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// In the first round: an estimate of the space that the files need.
+    #[prost(uint64, tag = "2")]
+    pub disk_bytes: u64,
+    /// The seed of all hashes of this move.
+    #[prost(fixed64, tag = "3")]
+    pub seed: u64,
+}
+/// A file of any type, without its content.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeEntry {
+    #[prost(bytes = "vec", tag = "1")]
+    pub path: ::prost::alloc::vec::Vec<u8>,
+    /// The type and the permissions, as in `st_mode`; 0 for a hard link.
+    #[prost(uint32, tag = "2")]
+    pub mode: u32,
+    #[prost(uint32, tag = "3")]
+    pub uid: u32,
+    #[prost(uint32, tag = "4")]
+    pub gid: u32,
+    #[prost(sint64, tag = "5")]
+    pub modified_s: i64,
+    #[prost(uint32, tag = "6")]
+    pub modified_ns: u32,
+    #[prost(uint64, tag = "7")]
+    pub size: u64,
+    /// The target of a symbolic or hard link.
+    #[prost(bytes = "vec", tag = "8")]
+    pub link: ::prost::alloc::vec::Vec<u8>,
+    #[prost(uint32, tag = "9")]
+    pub device_major: u32,
+    #[prost(uint32, tag = "10")]
+    pub device_minor: u32,
+    #[prost(btree_map = "string, bytes", tag = "11")]
+    pub attributes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::vec::Vec<u8>,
+    >,
+    /// A regular file keeps the content that earlier rounds have sent.
+    #[prost(bool, tag = "12")]
+    pub patch: bool,
+}
+/// Is followed by `length` bytes, which belong in the last entry's file.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeBlocks {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(uint32, tag = "2")]
+    pub length: u32,
+}
 /// Something that a node would not do for a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Finding {
@@ -15868,6 +15983,58 @@ pub mod runtime_client {
                 .insert(GrpcMethod::new("shoal.v1.Runtime", "ImportVolume"));
             self.inner.client_streaming(req, path, codec).await
         }
+        /// The source's side of a move, which copies a volume in rounds while its task runs.
+        pub async fn send_volume(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::SendVolumeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::VolumePiece>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/SendVolume",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "SendVolume"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// The target's side. Unless it commits, it leaves nothing behind.
+        pub async fn receive_volume(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::ReceiveVolumeRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ReceiveVolumeResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Runtime/ReceiveVolume",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Runtime", "ReceiveVolume"));
+            self.inner.streaming(req, path, codec).await
+        }
         /// Reports what this node would reject of these specs. Changes nothing.
         pub async fn check_tasks(
             &mut self,
@@ -15956,6 +16123,31 @@ pub mod runtime_server {
             request: tonic::Request<tonic::Streaming<super::ImportVolumeRequest>>,
         ) -> std::result::Result<
             tonic::Response<super::ImportVolumeResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the SendVolume method.
+        type SendVolumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::VolumePiece, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The source's side of a move, which copies a volume in rounds while its task runs.
+        async fn send_volume(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::SendVolumeRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::SendVolumeStream>, tonic::Status>;
+        /// Server streaming response type for the ReceiveVolume method.
+        type ReceiveVolumeStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ReceiveVolumeResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// The target's side. Unless it commits, it leaves nothing behind.
+        async fn receive_volume(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ReceiveVolumeRequest>>,
+        ) -> std::result::Result<
+            tonic::Response<Self::ReceiveVolumeStream>,
             tonic::Status,
         >;
         /// Reports what this node would reject of these specs. Changes nothing.
@@ -16312,6 +16504,102 @@ pub mod runtime_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.client_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Runtime/SendVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct SendVolumeSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::StreamingService<super::SendVolumeRequest>
+                    for SendVolumeSvc<T> {
+                        type Response = super::VolumePiece;
+                        type ResponseStream = T::SendVolumeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::SendVolumeRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::send_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SendVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Runtime/ReceiveVolume" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReceiveVolumeSvc<T: Runtime>(pub Arc<T>);
+                    impl<
+                        T: Runtime,
+                    > tonic::server::StreamingService<super::ReceiveVolumeRequest>
+                    for ReceiveVolumeSvc<T> {
+                        type Response = super::ReceiveVolumeResponse;
+                        type ResponseStream = T::ReceiveVolumeStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ReceiveVolumeRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Runtime>::receive_volume(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReceiveVolumeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

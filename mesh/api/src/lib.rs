@@ -4,6 +4,7 @@
 //! sent over the wire, and fields can be added without breaking older nodes. This crate reads and
 //! checks objects. It makes no decisions about them and does no I/O.
 
+pub mod bulk;
 mod cluster;
 mod error;
 pub mod events;

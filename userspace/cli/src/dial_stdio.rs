@@ -7,7 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use shoal_client::ssh::BANNER;
-use tokio::io::{AsyncWriteExt as _, copy, stdin, stdout};
+use shoal_proxy::copy;
+use tokio::io::{AsyncWriteExt as _, stdin, stdout};
 use tokio::net::UnixStream;
 
 /// Relays standard input and output, and exits when either side closes.

@@ -5,7 +5,8 @@ use std::io::{ErrorKind, Write};
 
 use anyhow::{Context as _, bail};
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, LogStream, Node, Shared, Task, TaskSpec, escape,
+    LogContext, LogMessage, LogOptions, LogSelector, LogStream, Node, Service, Shared, Task,
+    TaskSpec, escape,
 };
 use shoal_client::Client;
 use shoal_client::logs::{Lines, Logs};
@@ -66,8 +67,8 @@ fn tail(text: &str) -> Result<Tail, String> {
 struct Names {
     tasks: BTreeMap<String, Task>,
     nodes: BTreeMap<String, Node>,
-    /// Ids that the cluster does not know: looked for once.
-    unknown: BTreeSet<String>,
+    /// The ids of the tasks and nodes that have been looked up, with or without success.
+    asked: BTreeSet<String>,
 }
 
 /// Shows the output of a service's tasks or of one task.
@@ -86,19 +87,23 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let options =
         LogOptions { follow: args.follow, tail: args.tail.0, since_ns, ..LogOptions::default() };
     let (mut shown, mut lines) = (Shown { args: &args, names: Names::default() }, Lines::default());
+    let has_names = !args.raw || args.details;
+    if has_names && let [service_id] = &selector.service_ids[..] {
+        // Two calls name all tasks that exist, where each would cost a round trip to the leader.
+        shown.names.add(client, client.tasks_of(&[service_id], &[]).await?).await?;
+    }
     let mut logs = Logs::subscribe(client, selector, options).await?;
     while let Some(batch) = logs.next().await? {
         if !batch.warning.is_empty() {
             eprintln!("warning: {}", escape::terminal(&batch.warning));
         }
-        for line in batch.messages.into_iter().filter_map(|piece| lines.push(piece)) {
-            shown.show(client, line).await?;
+        if has_names {
+            // During an election the lines have no names, which is better than losing them.
+            shown.names.look_up(client, &batch.messages).await.ok();
         }
+        shown.print(batch.messages.into_iter().filter_map(|piece| lines.push(piece)), write)?;
     }
-    for line in lines.finish() {
-        shown.show(client, line).await?;
-    }
-    Ok(())
+    shown.print(lines.finish(), write)
 }
 
 /// What stands in the way of the output of such tasks, though not of what older ones wrote.
@@ -113,7 +118,8 @@ fn readable(spec: &TaskSpec, raw: bool) -> anyhow::Result<Option<&'static str>> 
 }
 
 async fn selector(client: &Client, name: &str) -> anyhow::Result<(LogSelector, TaskSpec)> {
-    let services = client.services().await?;
+    let words = [name.to_owned()];
+    let services: Vec<Service> = client.candidates(&words).await?;
     let hint = match resolve(name, &services) {
         Ok(service) => {
             let service_ids = vec![service.id.clone()];
@@ -124,7 +130,9 @@ async fn selector(client: &Client, name: &str) -> anyhow::Result<(LogSelector, T
         Err(ambiguous @ ResolveError::Ambiguous { .. }) => return Err(ambiguous.into()),
         Err(ResolveError::Unknown { hint, .. }) => hint,
     };
-    match resolve(name, &client.tasks().await?) {
+    let mut tasks = client.task_candidates(&words).await?;
+    tasks.retain(|task| !task.is_forwarder());
+    match resolve(name, &tasks) {
         Ok(task) => {
             let task_ids = vec![task.id.clone()];
             let spec = task.spec.clone().map(Shared::into_inner).unwrap_or_default();
@@ -142,43 +150,38 @@ struct Shown<'a> {
 }
 
 impl Shown<'_> {
-    async fn show(&mut self, client: &Client, mut line: LogMessage) -> anyhow::Result<()> {
-        let context = line.context.clone().unwrap_or_default();
-        if !line.data.ends_with(b"\n") {
-            line.data.push(b'\n');
-        }
-        if !self.args.raw || self.args.details {
-            // During an election the line has no names, which is better than losing it.
-            self.names.look_up(client, &context.task_id).await.ok();
-        }
-        self.print(&line)
-    }
-
-    fn print(&self, line: &LogMessage) -> anyhow::Result<()> {
-        let mut text = self.head(line).into_bytes();
-        text.extend_from_slice(&line.data);
-        let written = match line.stream() {
-            LogStream::Stdout => {
-                let mut out = std::io::stdout().lock();
-                out.write_all(&text).and_then(|()| out.flush())
+    /// Prints lines with one write for each run of them that goes to one stream.
+    fn print(
+        &self,
+        lines: impl Iterator<Item = LogMessage>,
+        mut write: impl FnMut(LogStream, &[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (mut text, mut stream) = (Vec::new(), LogStream::Stdout);
+        let mut head = None;
+        for line in lines {
+            if line.stream() != stream {
+                write(stream, &std::mem::take(&mut text))?;
+                stream = line.stream();
             }
-            LogStream::Stderr => std::io::stderr().lock().write_all(&text),
-        };
-        match written {
-            // The reader has what it wanted.
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-            written => written.context("cannot write the output"),
+            if self.args.timestamps {
+                write!(text, "{} ", rfc3339(line.timestamp_ns))?;
+            }
+            let context = line.context.unwrap_or_default();
+            head.take_if(|(known, _)| *known != context);
+            let (_, head) = head.get_or_insert_with(|| (context.clone(), self.head(&context)));
+            text.extend_from_slice(head.as_bytes());
+            text.extend_from_slice(&line.data);
+            if !line.data.ends_with(b"\n") {
+                text.push(b'\n');
+            }
         }
+        write(stream, &text)
     }
 
-    /// What stands before a line, in Docker's form.
-    fn head(&self, line: &LogMessage) -> String {
-        let context = line.context.clone().unwrap_or_default();
+    /// What stands between a line's time and its text, in Docker's form.
+    fn head(&self, context: &LogContext) -> String {
         let task = self.names.tasks.get(&context.task_id);
         let mut head = String::new();
-        if self.args.timestamps {
-            head.push_str(&format!("{} ", rfc3339(line.timestamp_ns)));
-        }
         if self.args.details {
             let service_id = task.map_or("", |task| &task.service_id);
             head.push_str(&format!(
@@ -212,25 +215,54 @@ impl Shown<'_> {
     }
 }
 
+fn write(stream: LogStream, text: &[u8]) -> anyhow::Result<()> {
+    let written = match stream {
+        LogStream::Stdout => std::io::stdout().write_all(text),
+        LogStream::Stderr => std::io::stderr().write_all(text),
+    };
+    match written {
+        // The reader has what it wanted.
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
+        written => written.context("cannot write the output"),
+    }
+}
+
 impl Names {
-    async fn look_up(&mut self, client: &Client, task_id: &str) -> anyhow::Result<()> {
-        if self.tasks.contains_key(task_id) || self.unknown.contains(task_id) {
-            return Ok(());
-        }
-        let (tasks, nodes) = (client.tasks().await?, client.nodes().await?);
+    /// Looks up the tasks and nodes that these lines are the first to mention.
+    async fn look_up(&mut self, client: &Client, lines: &[LogMessage]) -> anyhow::Result<()> {
+        let contexts = || lines.iter().filter_map(|line| line.context.as_ref());
+        let unknown = contexts().map(|it| &it.task_id).filter(|id| !self.tasks.contains_key(*id));
+        let ids = self.unasked(unknown);
+        let tasks: Vec<Task> = client.meant(ids.clone()).await?;
         self.tasks.extend(tasks.into_iter().map(|task| (task.id.clone(), task)));
+        self.asked.extend(ids);
+        self.look_up_nodes(client, self.unasked(contexts().map(|it| &it.node_id))).await
+    }
+
+    /// Remembers tasks, and looks up their nodes.
+    async fn add(&mut self, client: &Client, tasks: Vec<Task>) -> anyhow::Result<()> {
+        let node_ids = self.unasked(tasks.iter().map(|task| &task.node_id));
+        self.tasks.extend(tasks.into_iter().map(|task| (task.id.clone(), task)));
+        self.look_up_nodes(client, node_ids).await
+    }
+
+    async fn look_up_nodes(&mut self, client: &Client, ids: Vec<String>) -> anyhow::Result<()> {
+        let nodes: Vec<Node> = client.meant(ids.clone()).await?;
         self.nodes.extend(nodes.into_iter().map(|node| (node.id.clone(), node)));
-        if !self.tasks.contains_key(task_id) {
-            self.unknown.insert(task_id.to_owned());
-        }
+        self.asked.extend(ids);
         Ok(())
+    }
+
+    fn unasked<'a>(&self, ids: impl Iterator<Item = &'a String>) -> Vec<String> {
+        let ids = BTreeSet::from_iter(ids.filter(|id| !self.asked.contains(*id)));
+        ids.into_iter().cloned().collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use clap::Parser;
-    use shoal_api::{ContainerSpec, LogContext, LogDriver, NodeDescription};
+    use shoal_api::{ContainerSpec, LogDriver, NodeDescription};
 
     use super::*;
 
@@ -260,18 +292,46 @@ mod tests {
             task_id: task.id.clone(),
             ..LogContext::default()
         };
-        let line = LogMessage {
-            context: Some(context),
-            timestamp_ns: 1_795_206_632_500_000_000,
-            ..LogMessage::default()
-        };
         let names = Names {
             tasks: [(task.id.clone(), task)].into(),
             nodes: [(node.id.clone(), node)].into(),
-            unknown: BTreeSet::new(),
+            asked: BTreeSet::new(),
         };
         let shown = Shown { args: &args, names };
-        assert_eq!(shown.head(&line), expected, "{flags:?}");
+        let line = LogMessage {
+            context: Some(context),
+            timestamp_ns: 1_795_206_632_500_000_000,
+            data: "text".into(),
+            ..LogMessage::default()
+        };
+        let expected = (LogStream::Stdout, format!("{expected}text\n").repeat(2));
+        assert_eq!(writes(&shown, vec![line; 2]), [expected], "{flags:?}");
+    }
+
+    fn writes(shown: &Shown<'_>, lines: Vec<LogMessage>) -> Vec<(LogStream, String)> {
+        let mut writes = Vec::new();
+        let note = |stream, text: &[u8]| {
+            writes.push((stream, String::from_utf8(text.to_vec())?));
+            Ok(())
+        };
+        shown.print(lines.into_iter(), note).unwrap();
+        writes
+    }
+
+    #[test]
+    fn lines_keep_their_order_across_both_streams() {
+        use LogStream::{Stderr, Stdout};
+        let args = args(&["--raw"]).ok().unwrap();
+        let line = |(stream, text): (LogStream, &str)| LogMessage {
+            stream: stream.into(),
+            data: text.into(),
+            ..LogMessage::default()
+        };
+        let lines = [(Stdout, "a"), (Stdout, "b"), (Stderr, "c"), (Stdout, "d")].map(line);
+        assert_eq!(
+            writes(&Shown { args: &args, names: Names::default() }, lines.into()),
+            [(Stdout, "a\nb\n".into()), (Stderr, "c\n".into()), (Stdout, "d\n".into())]
+        );
     }
 
     #[test]
@@ -318,7 +378,6 @@ mod tests {
         let args = args(&[]).ok().unwrap();
         let shown = Shown { args: &args, names: Names::default() };
         let context = LogContext { node_id: "n\u{1b}c\n".into(), ..LogContext::default() };
-        let line = LogMessage { context: Some(context), ..LogMessage::default() };
-        assert_eq!(shown.head(&line), r"unknown.@n\u{1b}c\n    | ");
+        assert_eq!(shown.head(&context), r"unknown.@n\u{1b}c\n    | ");
     }
 }

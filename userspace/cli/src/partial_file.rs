@@ -54,10 +54,10 @@ impl Partial {
     /// Writes a stream. A signal is an error here, so that no partial file stays behind.
     pub async fn write_all(
         &mut self,
-        pieces: impl Stream<Item = anyhow::Result<Vec<u8>>>,
+        pieces: impl Stream<Item = anyhow::Result<impl AsRef<[u8]>>>,
     ) -> anyhow::Result<()> {
         let is_in_place = self.is_in_place();
-        let written = pieces.try_for_each(|piece| std::future::ready(self.write(&piece)));
+        let written = pieces.try_for_each(|piece| std::future::ready(self.write(piece.as_ref())));
         if is_in_place {
             // A write to a FIFO may block, and only an uncaught signal ends that.
             return written.await;

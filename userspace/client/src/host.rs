@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use hyper_util::rt::TokioIo;
+use shoal_api::bulk::FRAME_BYTES;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -62,7 +63,7 @@ impl Host {
                 stream.map(TokioIo::new)
             }
         });
-        let endpoint = Endpoint::from_static("http://shoal.local");
+        let endpoint = Endpoint::from_static("http://shoal.local").max_frame_size(FRAME_BYTES);
         endpoint
             .connect_with_connector(connector)
             .await

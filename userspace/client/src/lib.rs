@@ -13,6 +13,7 @@
 mod client;
 pub mod error;
 pub mod events;
+mod find;
 mod host;
 pub mod logs;
 pub mod node;

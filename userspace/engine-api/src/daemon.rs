@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::path::PathBuf;
 
-use shoal_api::{FindRequest, InfoResponse, LocalState, NodeRole};
+use shoal_api::{InfoResponse, LocalState, NodeRole};
 use shoal_client::Client;
 use shoal_docker_model::resolve::{Named, position};
 use tonic::service::Routes;
@@ -38,16 +38,6 @@ impl Daemon {
     pub async fn find<T: Named>(&self, word: &str) -> Result<T, Error> {
         let mut meant: Vec<T> = self.meant(vec![word.to_owned()]).await?;
         Ok(meant.swap_remove(position(word, &meant)?))
-    }
-
-    /// All objects that one of the words can mean.
-    pub async fn meant<T: Named>(&self, words: Vec<String>) -> Result<Vec<T>, Error> {
-        if words.is_empty() {
-            return Ok(Vec::new());
-        }
-        let request = FindRequest { kind: T::KIND.into(), words };
-        let found = self.control().await?.find(request).await?.into_inner().objects;
-        Ok(found.into_iter().filter_map(T::of).collect())
     }
 }
 

@@ -18,8 +18,9 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde_json::Value;
+use shoal_proxy::copy;
 use shoal_proxy::response::{self, ResponseError};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, copy, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::net::UnixStream;
 use tracing::debug;
 

@@ -25,7 +25,7 @@ pub struct TooLarge {
 }
 
 impl Budget {
-    pub(crate) fn new(limit: u64) -> Self {
+    pub(crate) const fn new(limit: u64) -> Self {
         Self { limit, left: AtomicU64::new(limit) }
     }
 

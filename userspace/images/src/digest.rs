@@ -1,10 +1,9 @@
 //! SHA-256 of content, by which images, their configurations and their layers are known.
 
 use std::fmt;
-use std::io::{self, Read};
 
+use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 /// What the text of a digest begins with.
 const ALGORITHM: &str = "sha256:";
@@ -39,12 +38,19 @@ impl Digest {
     /// The digest of some bytes.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
-        Self::finish(Sha256::new_with_prefix(bytes))
+        let mut hasher = Self::hasher();
+        hasher.update(bytes);
+        Self::finish(hasher)
+    }
+
+    /// Begins the digest of a stream.
+    pub(crate) fn hasher() -> Context {
+        Context::new(&SHA256)
     }
 
     /// The digest of all that a hasher was given.
-    pub(crate) fn finish(hasher: Sha256) -> Self {
-        Self(format!("{ALGORITHM}{}", hex::encode(hasher.finalize())))
+    pub(crate) fn finish(hasher: Context) -> Self {
+        Self(format!("{ALGORITHM}{}", hex::encode(hasher.finish())))
     }
 
     /// With the algorithm's name.
@@ -86,31 +92,6 @@ impl From<Digest> for String {
     }
 }
 
-/// Hashes what is read through it.
-pub(crate) struct Hashing<R> {
-    inner: R,
-    hasher: Sha256,
-}
-
-impl<R: Read> Hashing<R> {
-    pub(crate) fn new(inner: R) -> Self {
-        Self { inner, hasher: Sha256::new() }
-    }
-
-    /// The digest of all that was read.
-    pub(crate) fn finish(self) -> Digest {
-        Digest::finish(self.hasher)
-    }
-}
-
-impl<R: Read> Read for Hashing<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.inner.read(buffer)?;
-        self.hasher.update(&buffer[..length]);
-        Ok(length)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -120,9 +101,6 @@ mod tests {
         let digest = Digest::of(b"abc");
         assert_eq!(digest.short(), "ba7816bf8f01");
         assert_eq!(Digest::parse(digest.as_str()), Ok(digest.clone()));
-        let mut hashing = Hashing::new(&b"abc"[..]);
-        io::copy(&mut hashing, &mut io::sink()).unwrap();
-        assert_eq!(hashing.finish(), digest);
         let upper = format!("sha256:{}", digest.hex().to_uppercase());
         for text in ["", "sha256:", "sha256:../../x", "sha512:ab", digest.hex(), &upper] {
             assert_eq!(Digest::parse(text), Err(InvalidDigest(text.to_owned())));

@@ -5,7 +5,9 @@
 //! directory for each layer; putting them over each other is for whoever runs a task.
 
 mod archive;
+mod attributes;
 mod budget;
+pub mod bulk;
 mod config;
 mod digest;
 mod error;

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use sha2::{Digest as _, Sha256};
 use shoal_api::Reference;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -299,14 +298,14 @@ impl Work {
     ) -> Result<(), ImageError> {
         let failed = |source| ImageError::Store { what: "store a download", source };
         let mut file = tokio::fs::File::create(path).await.map_err(failed)?;
-        let (mut hasher, mut bytes) = (Sha256::new(), 0);
+        let (mut hasher, mut bytes) = (Digest::hasher(), 0);
         let mut tries = Tries::new(self.tries);
         while bytes < wanted.size {
             let error = match repository.blob(&wanted.digest, bytes).await {
                 Ok(mut blob) => {
                     if blob.is_from_start && bytes > 0 {
                         file = tokio::fs::File::create(path).await.map_err(failed)?;
-                        (hasher, bytes) = (Sha256::new(), 0);
+                        (hasher, bytes) = (Digest::hasher(), 0);
                     }
                     if let Some(length) = blob.length()
                         && length != wanted.size - bytes

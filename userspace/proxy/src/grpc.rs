@@ -11,14 +11,16 @@ pub const PROTOCOL: &str = "h2c";
 pub const MESSAGE_BYTES_MAX: u32 = 1 << 20;
 
 /// The allow list: each method's path, and which of its directions is a stream.
-pub const METHODS: [(&str, Streaming); 7] = [
+pub const METHODS: [(&str, Streaming); 9] = [
     ("/shoal.v1.Local/Flows", Streaming::Responses),
     ("/shoal.v1.Runtime/CheckTasks", Streaming::Neither),
     ("/shoal.v1.Runtime/ExportVolume", Streaming::Responses),
     ("/shoal.v1.Runtime/ImportVolume", Streaming::Requests),
     ("/shoal.v1.Runtime/ListSockets", Streaming::Neither),
     ("/shoal.v1.Runtime/ListVolumes", Streaming::Neither),
+    ("/shoal.v1.Runtime/ReceiveVolume", Streaming::Both),
     ("/shoal.v1.Runtime/RemoveVolume", Streaming::Neither),
+    ("/shoal.v1.Runtime/SendVolume", Streaming::Both),
 ];
 
 /// Which direction of a method has several messages.
@@ -30,6 +32,8 @@ pub enum Streaming {
     Requests,
     /// The node responds with a stream.
     Responses,
+    /// Both send a stream. Release 0.3.0 has no such method.
+    Both,
 }
 
 /// Looks a path up in the allow list.

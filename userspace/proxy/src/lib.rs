@@ -4,6 +4,7 @@
 //! The node may be compromised: [`response`] bounds what is read from it, and [`target`] keeps it
 //! from drawing commands to itself.
 
+mod copy;
 pub mod frames;
 pub mod grpc;
 pub mod response;
@@ -20,7 +21,7 @@ use futures::{Stream, StreamExt as _};
 use shoal_api::ProxyPiece;
 use shoal_api::proxy_broker_client::ProxyBrokerClient;
 use shoal_api::proxy_client::ProxyClient;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy, sink};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, sink};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -32,7 +33,9 @@ use tonic::codegen::{Body, StdError};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Bytes of one message at the most.
+pub use self::copy::copy;
+
+/// Bytes of one message at the most. A manager accepts no message of 128 KiB.
 const PIECE: usize = 64 << 10;
 /// Messages that wait to be sent.
 const QUEUE: usize = 4;
@@ -133,7 +136,7 @@ fn reader(pieces: Streaming<ProxyPiece>) -> Heard {
         let broke_off = || io::Error::from(io::ErrorKind::ConnectionReset);
         match pieces.message().await {
             Ok(Some(piece)) if piece.done => None,
-            Ok(Some(piece)) => Some((Ok(piece.data.into()), Some(pieces))),
+            Ok(Some(piece)) => Some((Ok(piece.data), Some(pieces))),
             Ok(None) => Some((Err(broke_off()), None)),
             Err(status) => Some((Err(io::Error::other(status)), None)),
         }
@@ -163,7 +166,8 @@ impl AsyncWrite for Connection {
         let gone = |_| io::Error::from(io::ErrorKind::BrokenPipe);
         ready!(self.said.poll_reserve(cx)).map_err(gone)?;
         let length = bytes.len().min(PIECE);
-        let piece = ProxyPiece { data: bytes[..length].to_vec(), ..ProxyPiece::default() };
+        let piece =
+            ProxyPiece { data: Bytes::copy_from_slice(&bytes[..length]), ..ProxyPiece::default() };
         self.said.send_item(piece).map_err(gone)?;
         Poll::Ready(Ok(length))
     }

@@ -5,13 +5,13 @@
 //! is overwritten, so a move that was interrupted is simply repeated.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, ErrorKind};
+use std::io::{self, BufReader, ErrorKind, Write as _};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
-use shoal_images::volume::{Labels, Survey, pack, unpack};
+use shoal_images::volume::{Checksum, Labels, Survey, pack, unpack};
 use shoal_images::{open_inside, remove_tree};
 
 use crate::Stranded;
@@ -92,10 +92,11 @@ impl Stranded {
 /// Copies all that an export preserves, and waits until it is on the disk.
 fn copy(from: &Path, to: &OwnedFd) -> io::Result<()> {
     let (survey, root) = (Survey::of(from)?, path_of(to));
-    let (room, (reader, writer)) = (room_bytes(&root)?, io::pipe()?);
+    let (room, (reader, mut writer)) = (room_bytes(&root)?, io::pipe()?);
     std::thread::scope(|scope| {
+        let sink = Box::new(move |piece: Vec<u8>| writer.write_all(&piece));
         let packing =
-            scope.spawn(|| pack(from, Labels::new(), &survey, BufWriter::new(writer))?.finish());
+            scope.spawn(|| pack(from, Labels::new(), &survey, Checksum::Xxh3, sink)?.finish());
         let unpacked = unpack(BufReader::new(reader), &root, room, true).map_err(io::Error::other);
         match packing.join().expect("packing does not panic") {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error),

@@ -122,7 +122,8 @@ fn standard_streams([stdout, stderr]: [&OwnedFd; 2], open_stdin: bool) -> nix::R
 /// Runs the command in the place of this process, which is in the task's namespaces: as the task's
 /// user, with its limits and rights.
 ///
-/// All descriptors but the standard streams and `control` are closed: none may be used after it.
+/// All descriptors but the standard streams, `control` and the init are closed: none may be used
+/// after it.
 ///
 /// # Errors
 /// Why it could not, in Docker's words.
@@ -130,9 +131,11 @@ pub(super) fn become_command(
     config: &Config,
     control: Option<&OwnedFd>,
 ) -> Result<Infallible, String> {
+    let init = config.init.then(reaper::Init::shared);
+    let kept = control.into_iter().chain(init.iter().flatten().map(|init| &init.0));
     // From here on, paths are the task's and its image's own words, and `/proc/self/fd` would lead
     // them to what this process still has of the host.
-    sys::close_all_but(control).map_err(|error| format!("close file descriptors: {error}"))?;
+    sys::close_all_but(kept).map_err(|error| format!("close file descriptors: {error}"))?;
     let identity =
         user::look_up(&config.user, &config.groups).map_err(|error| error.to_string())?;
     enter_directory(if config.dir.is_empty() { "/" } else { &config.dir })?;
@@ -143,7 +146,6 @@ pub(super) fn become_command(
     if !config.env.iter().any(|entry| entry.starts_with("HOME=")) {
         env.extend(strings(&[format!("HOME={}", identity.home)])?);
     }
-    let init = config.init.then(reaper::Init::copy);
     settings::set_limits(config)?;
     own_streams(&identity).map_err(|errno| failed("chown the standard streams", errno))?;
     sys::reset_signals().map_err(|errno| failed("reset signals", errno))?;

@@ -19,6 +19,7 @@ use nix::unistd::{dup2_stderr, dup2_stdin};
 
 use super::error::{ShimError, step};
 use super::launch::launch;
+use super::reaper::Init;
 use super::sys;
 
 /// Said when the task waits for its start.
@@ -30,6 +31,8 @@ const PATH_MAX: usize = 4_096;
 pub(super) fn run() -> Result<(), ShimError> {
     // Nobody waits for what is forked here: it says itself how it went.
     sys::forget_children(true).map_err(|errno| step("ignore SIGCHLD", errno.into()))?;
+    // If this fails, a task with `--init` tries again, and reports the error.
+    let _ = Init::shared();
     let mut dir = [0; PATH_MAX];
     loop {
         let (length, descriptors) = sys::read_with_descriptors(io::stdin().as_fd(), &mut dir)

@@ -29,6 +29,7 @@ mod privileges;
 pub mod protocol;
 mod reaper;
 mod relay;
+mod relay_input;
 mod remount;
 mod seccomp;
 mod server;

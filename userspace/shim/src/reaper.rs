@@ -2,12 +2,13 @@
 //!
 //! A command that is PID 1 itself gets no default action for signals, and every orphan of its
 //! namespace. A task with `SYS_PTRACE` can read its init's memory and open its executable, so the
-//! init runs from a private read-only copy, and before the command does.
+//! init runs from a read-only copy that the tasks of a node share, and before the command does.
 
 use std::ffi::CString;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::OnceLock;
 
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{dup2_stdin, fexecve};
@@ -19,11 +20,20 @@ use super::sys;
 static PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/init"));
 
 /// The init's executable.
-pub(super) struct Init(OwnedFd);
+pub(super) struct Init(pub(super) OwnedFd);
 
 impl Init {
-    /// Call it before the task's resource limits apply.
-    pub(super) fn copy() -> io::Result<Self> {
+    /// The copy that this process has inherited, or else a new one. Call it before the task's
+    /// resource limits apply.
+    pub(super) fn shared() -> io::Result<&'static Self> {
+        static SHARED: OnceLock<Init> = OnceLock::new();
+        match SHARED.get() {
+            Some(init) => Ok(init),
+            None => Self::copy().map(|init| SHARED.get_or_init(|| init)),
+        }
+    }
+
+    fn copy() -> io::Result<Self> {
         // A detached tmpfs, because `vm.memfd_noexec` may forbid running a memfd.
         let tmpfs = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_create(&tmpfs)?;
@@ -37,7 +47,7 @@ impl Init {
     }
 
     /// Replaces this process with the init, and returns in a child, which is to run the command.
-    pub(super) fn start(self) -> io::Result<()> {
+    pub(super) fn start(&self) -> io::Result<()> {
         SigSet::all().thread_block()?;
         let (mut ready, closed_by_init) = io::pipe()?;
         let Some(child) = sys::fork()? else {

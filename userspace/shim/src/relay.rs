@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd};
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
@@ -18,7 +18,9 @@ use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, setsid};
 use serde::{Deserialize, Serialize};
+use shoal_api::bulk::PIECE_BYTES;
 
+use super::relay_input::Input;
 use super::{sys, terminal};
 
 /// A command's standard streams.
@@ -42,8 +44,6 @@ pub enum Streams {
     },
 }
 
-/// Bytes that are passed on at a time: a pipe that has room at all takes so many (pipe(7)).
-const PIECE: usize = 4_096;
 /// Said with the terminal.
 const READY: &[u8] = b"ready";
 
@@ -109,11 +109,18 @@ impl Relay {
 /// The caller's ends.
 struct Ends {
     /// What the caller says goes there, until the caller has said all.
-    stdin: Option<File>,
+    stdin: Option<Input>,
     /// What the command says comes from there, until nobody speaks any more.
     output: [Option<File>; 2],
     /// The task's terminal.
     terminal: Option<OwnedFd>,
+}
+
+/// Which descriptors a wait has found ready.
+struct Ready {
+    signals: bool,
+    output: [bool; 2],
+    input: bool,
 }
 
 /// Passes everything on until the command has ended; gives its exit code.
@@ -129,17 +136,24 @@ pub(super) fn serve(relay: Relay, command: Pid) -> io::Result<i32> {
     let is_typed_into = ends.terminal.is_some() && ends.stdin.is_some();
     let _raw = is_typed_into.then(Raw::new);
     ends.fit_window();
+    let mut piece = vec![0; PIECE_BYTES];
+    // One that ended before its signal was blocked is found here.
+    let mut code = ended(command)?;
     loop {
-        // One that ended before its signal was blocked is found here.
-        if let Some(code) = ended(command)? {
-            ends.pass_output()?;
+        if let Some(code) = code {
+            for stream in 0..ends.output.len() {
+                while ends.pass_output(stream, &mut piece)? {}
+            }
             return Ok(code);
         }
-        ends.wait(&signals)?;
-        while let Some(info) = signals.read_signal()? {
+        let ready = ends.wait(&signals)?;
+        while ready.signals
+            && let Some(info) = signals.read_signal()?
+        {
             let signal = i32::try_from(info.ssi_signo).unwrap_or_default();
             match Signal::try_from(signal) {
                 Ok(Signal::SIGWINCH) => ends.fit_window(),
+                Ok(Signal::SIGCHLD) if code.is_none() => code = ended(command)?,
                 Ok(Signal::SIGCHLD) | Err(_) => {}
                 Ok(received) => {
                     // The command dies with this process, but its children would not. The group
@@ -149,8 +163,20 @@ pub(super) fn serve(relay: Relay, command: Pid) -> io::Result<i32> {
                 }
             }
         }
-        ends.pass_output()?;
-        ends.pass_input();
+        for stream in (0..ready.output.len()).filter(|stream| ready.output[*stream]) {
+            ends.pass_output(stream, &mut piece)?;
+        }
+        ends.stdin.take_if(|input| ready.input && !input.advance());
+    }
+}
+
+/// Makes a pipe hold a whole piece, so that its two processes take turns less often. Any other
+/// descriptor stays as it is.
+fn widen(end: impl AsFd) {
+    let wanted = i32::try_from(PIECE_BYTES).expect("a piece is small");
+    if fcntl(&end, FcntlArg::F_GETPIPE_SZ).is_ok_and(|size| size < wanted) {
+        // At the user's limit of pipe buffers, the copy is only slower.
+        let _ = fcntl(&end, FcntlArg::F_SETPIPE_SZ(wanted));
     }
 }
 
@@ -167,16 +193,21 @@ impl Ends {
     fn of(relay: Relay) -> io::Result<Self> {
         let file = |end: OwnedFd| -> io::Result<File> {
             fcntl(&end, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
+            widen(&end);
             Ok(File::from(end))
         };
         // The command's own ends are closed here, or none of them would ever be seen to end.
         Ok(match relay {
             Relay::Own => Self { stdin: None, output: [None, None], terminal: None },
-            Relay::Pipes { stdin, stdout, stderr } => Self {
-                stdin: stdin.map(|(_, write)| file(write)).transpose()?,
-                output: [Some(file(stdout.0)?), Some(file(stderr.0)?)],
-                terminal: None,
-            },
+            Relay::Pipes { stdin, stdout, stderr } => {
+                stdin.iter().for_each(|_| widen(io::stdin()));
+                widen(io::stdout());
+                Self {
+                    stdin: stdin.map(|(_, write)| file(write).map(Input::to_pipe)).transpose()?,
+                    output: [Some(file(stdout.0)?), Some(file(stderr.0)?)],
+                    terminal: None,
+                }
+            }
             Relay::Terminal { stdin, here, there } => {
                 drop(there);
                 let mut word = [0; READY.len()];
@@ -185,68 +216,54 @@ impl Ends {
                 let Some(terminal) = terminal else {
                     return Ok(Self { stdin: None, output: [None, None], terminal: None });
                 };
-                let input = if stdin { Some(file(terminal.try_clone()?)?) } else { None };
+                let input = if stdin {
+                    Some(Input::to_terminal(file(terminal.try_clone()?)?))
+                } else {
+                    None
+                };
                 let output = [Some(file(terminal.try_clone()?)?), None];
                 Self { stdin: input, output, terminal: Some(terminal) }
             }
         })
     }
 
-    /// Waits until there is something to do. The caller is heard only while the command has room
-    /// for it: else this process could wait for a command that waits for it.
-    fn wait(&self, signals: &SignalFd) -> io::Result<()> {
-        let own = io::stdin();
-        let mut fds = vec![PollFd::new(signals.as_fd(), PollFlags::POLLIN)];
-        let output = self.output.iter().flatten();
-        fds.extend(output.map(|end| PollFd::new(end.as_fd(), PollFlags::POLLIN)));
-        if let Some(stdin) = &self.stdin {
-            let has_room = ready(stdin.as_fd(), PollFlags::POLLOUT);
-            fds.push(match has_room {
-                true => PollFd::new(own.as_fd(), PollFlags::POLLIN),
-                false => PollFd::new(stdin.as_fd(), PollFlags::POLLOUT),
-            });
-        }
+    /// Waits until there is something to do.
+    fn wait(&self, signals: &SignalFd) -> io::Result<Ready> {
+        let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
+        let [stdout, stderr] =
+            self.output.each_ref().map(|end| Some(readable(end.as_ref()?.as_fd())));
+        let wanted = [
+            Some(readable(signals.as_fd())),
+            stdout,
+            stderr,
+            self.stdin.as_ref().map(Input::awaited),
+        ];
+        let mut fds = Vec::from_iter(wanted.iter().flatten().cloned());
         match poll(&mut fds, PollTimeout::NONE) {
-            Ok(_) | Err(Errno::EINTR) => Ok(()),
-            Err(errno) => Err(errno.into()),
+            Ok(_) | Err(Errno::EINTR) => {}
+            Err(errno) => return Err(errno.into()),
         }
+        let mut results = fds.iter().map(|fd| fd.any().unwrap_or(true));
+        let [signals, stdout, stderr, input] =
+            wanted.map(|fd| fd.is_some() && results.next() == Some(true));
+        Ok(Ready { signals, output: [stdout, stderr], input })
     }
 
-    /// All that the command has said until now.
-    fn pass_output(&mut self) -> io::Result<()> {
-        let mut piece = [0; PIECE];
-        for (at, end) in self.output.iter_mut().enumerate() {
-            while let Some(file) = end {
-                match file.read(&mut piece) {
-                    Ok(length @ 1..) if at == 0 => io::stdout().write_all(&piece[..length])?,
-                    Ok(length @ 1..) => io::stderr().write_all(&piece[..length])?,
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    // A terminal that nobody holds any more gives an error.
-                    Ok(_) | Err(_) => *end = None,
-                }
+    /// Passes on one piece of standard output (0) or standard error (1). Returns whether there was
+    /// one.
+    fn pass_output(&mut self, stream: usize, piece: &mut [u8]) -> io::Result<bool> {
+        let Some(end) = &mut self.output[stream] else { return Ok(false) };
+        match end.read(piece) {
+            Ok(length @ 1..) if stream == 0 => {
+                let mut stdout = io::stdout().lock();
+                stdout.write_all(&piece[..length]).and_then(|()| stdout.flush())?;
             }
+            Ok(length @ 1..) => io::stderr().write_all(&piece[..length])?,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+            // A terminal that nobody holds any more gives an error.
+            Ok(_) | Err(_) => self.output[stream] = None,
         }
-        io::stdout().flush()
-    }
-
-    /// A piece of what the caller says, if there is one and room for it.
-    fn pass_input(&mut self) {
-        let Some(stdin) = &mut self.stdin else { return };
-        let own = io::stdin();
-        if !ready(stdin.as_fd(), PollFlags::POLLOUT) || !ready(own.as_fd(), PollFlags::POLLIN) {
-            return;
-        }
-        let mut piece = [0; PIECE];
-        let passed = match nix::unistd::read(own.as_fd(), &mut piece) {
-            Ok(length @ 1..) => stdin.write_all(&piece[..length]).is_ok(),
-            Err(Errno::EINTR | Errno::EAGAIN) => true,
-            Ok(_) | Err(_) => false,
-        };
-        // The caller has said all, or the command hears no more.
-        if !passed {
-            self.stdin = None;
-        }
+        Ok(true)
     }
 
     /// Gives the task's terminal the size of the caller's.
@@ -256,12 +273,6 @@ impl Ends {
             let _ = sys::copy_window_size(io::stdout().as_fd(), terminal.as_fd());
         }
     }
-}
-
-/// Whether one of the events has come, or the end of the stream.
-fn ready(fd: BorrowedFd<'_>, events: PollFlags) -> bool {
-    let mut fds = [PollFd::new(fd, events)];
-    poll(&mut fds, PollTimeout::ZERO).is_ok_and(|count| count > 0)
 }
 
 /// The caller's terminal, which passes keys on as they are until this is dropped.

@@ -101,14 +101,17 @@ pub fn close_inherited() -> io::Result<()> {
 }
 
 /// Closes every descriptor but the standard streams and `kept`; none of them may be used after it.
-pub(super) fn close_all_but(kept: Option<&OwnedFd>) -> io::Result<()> {
-    let Some(kept) = kept.map(AsRawFd::as_raw_fd) else { return close_from(FIRST) };
-    if kept > FIRST {
-        // SAFETY: the call takes three integers; the caller uses none of these descriptors any
-        // more.
-        result(unsafe { libc::syscall(libc::SYS_close_range, FIRST, kept - 1, 0) })?;
+pub(super) fn close_all_but<'a>(kept: impl Iterator<Item = &'a OwnedFd>) -> io::Result<()> {
+    let mut first = FIRST;
+    for kept in std::collections::BTreeSet::from_iter(kept.map(AsRawFd::as_raw_fd)) {
+        if kept > first {
+            // SAFETY: the call takes three integers; the caller uses none of these descriptors any
+            // more.
+            result(unsafe { libc::syscall(libc::SYS_close_range, first, kept - 1, 0) })?;
+        }
+        first = kept + 1;
     }
-    close_from(kept + 1)
+    close_from(first)
 }
 
 /// Sends any signal, real-time ones too, which have no name in `nix`.

@@ -28,6 +28,7 @@ use crate::credentials::Credentials;
 use crate::epochs;
 use crate::handshake_limit::{Limiter, Limits, Slot};
 use crate::handshakes::Handshakes;
+use crate::verify::ALPN_BULK;
 use crate::worker_connections::{Counted, WorkerConnections};
 
 /// A stranger's call waits for one commit, at most the write time-out of the managers; its
@@ -122,6 +123,7 @@ pub fn accept(listener: TcpListener, credentials: &Credentials) -> Accepting {
         handshakes: Handshakes::new(listener, move || Arc::clone(&own.held().server)),
         strangers: Strangers { limiter: Limiter::new(STRANGERS), stay: UNAUTHENTICATED_TIMEOUT },
         workers: WorkerConnections::default(),
+        bulk: WorkerConnections::bulk(),
     }
 }
 
@@ -132,6 +134,8 @@ pub struct Accepting {
     handshakes: Handshakes,
     strangers: Strangers,
     workers: WorkerConnections,
+    /// Those of them that have large windows.
+    bulk: WorkerConnections,
 }
 
 /// How those without a certificate are bounded.
@@ -168,7 +172,7 @@ impl futures::Stream for Accepting {
 
 /// Finds out who has connected; `None` when there is no room for it.
 fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) -> Option<Incoming> {
-    let Accepting { credentials, strangers, workers, .. } = port;
+    let Accepting { credentials, strangers, workers, bulk, .. } = port;
     let chain = tls.get_ref().1.peer_certificates().map(<[_]>::to_vec);
     let own = chain.as_ref().and_then(|chain| chain.first());
     let certificate = match own.map(|der| Certificate::from_der(der)).transpose() {
@@ -202,6 +206,12 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
         tracing::debug!(%addr, "a worker has too many connections");
         return None;
     }
+    let asks_for_bulk = valid.is_some() && tls.get_ref().1.alpn_protocol() == Some(ALPN_BULK);
+    // Beyond its share, a worker is served with the usual windows.
+    let bulk = match worker.filter(|_| asks_for_bulk) {
+        Some(worker) => bulk.add(&worker.node_id),
+        None => asks_for_bulk.then(Counted::default),
+    };
     // What was good at the handshake is looked at once more at the first call: the roots may have
     // changed meanwhile.
     let good_under = AtomicU64::new(u64::MAX);
@@ -213,6 +223,7 @@ fn welcome(tls: TlsStream<TcpStream>, addr: SocketAddr, port: &mut Accepting) ->
         credentials: credentials.clone(),
         epoch,
         _counted: counted.flatten(),
+        bulk,
     })
 }
 
@@ -252,6 +263,8 @@ pub struct Incoming {
     /// Of this manager, when it took the connection.
     epoch: u64,
     _counted: Option<Counted>,
+    /// Set if it gets large HTTP/2 windows.
+    bulk: Option<Counted>,
 }
 
 #[derive(Debug)]
@@ -269,6 +282,12 @@ impl Incoming {
     #[must_use]
     pub fn peer(&self) -> &Peer {
         &self.peer
+    }
+
+    /// Whether it has asked for large HTTP/2 windows, and may have them.
+    #[must_use]
+    pub fn is_bulk(&self) -> bool {
+        self.bulk.is_some()
     }
 }
 
@@ -392,6 +411,39 @@ mod tests {
         assert!(connect().await.is_err());
         drop(accepted.recv().await);
         connect().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn only_members_that_ask_get_large_windows_and_a_worker_for_few_connections() {
+        let ((worker, token), (manager, _)) = (member(NodeRole::Worker), manager());
+        let mut port = accept(TcpListener::bind("127.0.0.1:0").await.unwrap(), &manager);
+        port.bulk.most = 1;
+        let addr = port.local_addr().unwrap().to_string();
+        let usual = Dial { handshake_timeout: Duration::from_secs(8), ..Dial::default() };
+        let bulk = usual.clone().bulk();
+        let mut connect = async |member: Option<&Credentials>, dial: &Dial| {
+            let dialing = async {
+                match member {
+                    Some(member) => crate::connect(member, &addr, dial).await,
+                    None => crate::connect_with_token(&addr, &token, dial).await,
+                }
+            };
+            let accepting = async {
+                let mut incoming = port.next().await.unwrap().unwrap();
+                // Settings, empty: the client waits for them.
+                incoming.write_all(b"\0\0\0\x04\0\0\0\0\0").await.unwrap();
+                incoming
+            };
+            let (channel, incoming) = tokio::join!(dialing, accepting);
+            channel.map(|_| incoming).unwrap()
+        };
+        assert!(!connect(None, &bulk).await.is_bulk());
+        assert!(!connect(Some(&worker), &usual).await.is_bulk());
+        let first = connect(Some(&worker), &bulk).await;
+        assert!(first.is_bulk() && !connect(Some(&worker), &bulk).await.is_bulk());
+        assert!(connect(Some(&manager), &bulk).await.is_bulk());
+        drop(first);
+        assert!(connect(Some(&worker), &bulk).await.is_bulk());
     }
 
     #[tokio::test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use shoal_api::bulk::{FRAME_BYTES, WINDOW_BYTES};
 use shoal_identity::{JoinToken, MANAGER};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ use crate::credentials::{Credentials, roots};
 use crate::epochs;
 use crate::error::DialError;
 use crate::stream::Stream;
-use crate::verify::{self, ALPN, CredentialsError, Pinned};
+use crate::verify::{self, ALPN, ALPN_BULK, CredentialsError, Pinned};
 
 /// A resolver that does not answer is given up after this; its own limits are longer.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,6 +39,19 @@ pub struct Dial {
     pub keepalive_timeout: Duration,
     /// Probes also while no call is under way.
     pub keepalive_while_idle: bool,
+    /// Uses large HTTP/2 windows, and asks the manager for the same.
+    pub is_bulk: bool,
+}
+
+/// How long a ping may take on a bulk connection, where it waits behind the data in both sockets.
+pub(crate) const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Dial {
+    /// The same for a connection of its own that carries one tunnel.
+    #[must_use]
+    pub fn bulk(self) -> Self {
+        Self { is_bulk: true, keepalive_timeout: BULK_KEEPALIVE_TIMEOUT, ..self }
+    }
 }
 
 impl Default for Dial {
@@ -48,6 +62,7 @@ impl Default for Dial {
             keepalive_interval: Duration::from_secs(1),
             keepalive_timeout: Duration::from_secs(2),
             keepalive_while_idle: false,
+            is_bulk: false,
         }
     }
 }
@@ -146,11 +161,15 @@ impl Dialer {
     }
 
     fn endpoint(&self) -> Endpoint {
+        let window = self.dial.is_bulk.then_some(WINDOW_BYTES);
         // The connector knows where to; this is what the server finds in its requests.
         Endpoint::from_static("http://swarm-manager")
             .http2_keep_alive_interval(self.dial.keepalive_interval)
             .keep_alive_timeout(self.dial.keepalive_timeout)
             .keep_alive_while_idle(self.dial.keepalive_while_idle)
+            .initial_stream_window_size(window)
+            .initial_connection_window_size(window)
+            .max_frame_size(window.and(Some(FRAME_BYTES)))
     }
 
     async fn channel(self) -> Result<Channel, DialError> {
@@ -224,14 +243,17 @@ impl Dialer {
     }
 
     async fn shake_hands(&self, tcp: TcpStream) -> Result<Stream, DialError> {
-        let (config, expected) = match &self.trust {
+        let (mut config, expected) = match &self.trust {
             Trust::Member(credentials) => (Arc::clone(&credentials.held().client), None),
             Trust::Token { config, expected } => (Arc::clone(config), Some(expected.as_str())),
         };
+        if self.dial.is_bulk {
+            Arc::make_mut(&mut config).alpn_protocols.insert(0, ALPN_BULK.to_vec());
+        }
         let failed = |error| DialError::handshake(&self.addr, expected, &error);
         let name = ServerName::try_from(MANAGER).expect("the manager's name is a DNS name");
         let tls = TlsConnector::from(config).connect(name, tcp).await.map_err(failed)?;
-        if tls.get_ref().1.alpn_protocol() != Some(ALPN) {
+        if !matches!(tls.get_ref().1.alpn_protocol(), Some(ALPN | ALPN_BULK)) {
             let reason = "it does not support HTTP/2".into();
             return Err(DialError::NotShoal { addr: self.addr.clone(), reason });
         }

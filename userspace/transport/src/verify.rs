@@ -48,6 +48,8 @@ pub enum CredentialsError {
 
 /// The one protocol that is spoken.
 pub(crate) const ALPN: &[u8] = b"h2";
+/// HTTP/2 too, for which the client asks for large windows. Managers of 0.3.0 choose [`ALPN`].
+pub(crate) const ALPN_BULK: &[u8] = b"shoal-bulk-h2";
 
 /// The cryptography of all TLS connections in a cluster.
 #[expect(deprecated, reason = "the other provider, aws-lc, is a much larger C build")]
@@ -117,7 +119,7 @@ pub(crate) fn tune_server(config: &mut ServerConfig) {
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.max_early_data_size = 0;
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = vec![ALPN_BULK.to_vec(), ALPN.to_vec()];
 }
 
 /// Accepts managers of our cluster.

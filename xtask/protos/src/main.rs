@@ -39,6 +39,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         // One secret in memory, however many nodes are sent it.
         .bytes(".shoal.v1.FileSpec.data")
+        // Bulk data is passed on without a copy.
+        .bytes(".shoal.v1.LoadImagesPiece.data")
+        .bytes(".shoal.v1.ProxyPiece.data")
+        .bytes(".shoal.v1.VolumePiece.data")
         .skip_debug(SECRETS)
         .out_dir(&generated)
         .compile_fds(protox::compile(files, [protos])?)?;

@@ -60,6 +60,14 @@ pub struct Store {
     claims: Table<Claim, Id>,
 }
 
+fn with_id_prefix<'a, V: Clone>(
+    table: &'a Table<Id, V>,
+    prefix: &'a str,
+) -> impl Iterator<Item = &'a V> {
+    let from_there = table.range(Id::of(prefix), Id::NONE);
+    from_there.take_while(move |(id, _)| id.starts_with(prefix)).map(|(_, object)| object)
+}
+
 impl Store {
     /// Raft index of the last applied batch; 0 before the first.
     #[must_use]
@@ -149,6 +157,22 @@ impl Store {
     /// All tasks by id.
     pub fn tasks(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.tasks.iter().map(|(_, task)| task)
+    }
+
+    /// The tasks whose id begins with this text.
+    pub fn tasks_with_id_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Task>> {
+        with_id_prefix(&self.tasks, prefix)
+    }
+
+    /// The services whose id begins with this text.
+    pub fn services_with_id_prefix<'a>(
+        &'a self,
+        prefix: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Service>> {
+        with_id_prefix(&self.services, prefix)
     }
 
     /// How many tasks there are.

@@ -24,6 +24,7 @@ pub(crate) const DIAL: Dial = Dial {
     keepalive_interval: KEEPALIVE_INTERVAL,
     keepalive_timeout: RESPONSE_TIMEOUT,
     keepalive_while_idle: true,
+    is_bulk: false,
 };
 
 /// Connects to a manager; a dead one is found soon.

@@ -11,13 +11,13 @@ use futures::future::BoxFuture;
 use shoal_api::ListenToUsersRequest;
 use shoal_api::proxy_broker_client::ProxyBrokerClient;
 use shoal_proxy::Connection;
-use shoal_transport::Credentials;
+use shoal_transport::{Credentials, connect};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::leader::dial::connect;
+use crate::leader::dial::DIAL;
 
 /// Before the leader is asked again who wants this node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
@@ -82,7 +82,7 @@ impl ReverseTunnel {
 
     async fn meet(self, addr: String, connection_id: String) {
         // Of its own: what nobody reads must not hold up the session.
-        let met = match connect(&self.credentials, &addr).await {
+        let met = match connect(&self.credentials, &addr, &DIAL.bulk()).await {
             Ok(channel) => Connection::accept(channel, &connection_id).await,
             Err(error) => Err(Status::unavailable(error.to_string())),
         };

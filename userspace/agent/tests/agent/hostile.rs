@@ -53,8 +53,8 @@ fn little_memory() {
 }
 
 async fn load(node: &Node) {
-    let mut upload = node.images.upload().await.unwrap();
-    upload.write(&image()).await.unwrap();
+    let upload = node.images.upload().unwrap();
+    let upload = upload.write(image().into()).await.unwrap();
     upload.load().await.unwrap();
 }
 

@@ -38,8 +38,8 @@ fn system(run: &Value) -> Vec<u8> {
 }
 
 async fn load(node: &Node, archive: &[u8]) {
-    let mut upload = node.images.upload().await.unwrap();
-    upload.write(archive).await.unwrap();
+    let upload = node.images.upload().unwrap();
+    let upload = upload.write(archive.to_vec().into()).await.unwrap();
     upload.load().await.unwrap();
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, ensure};
-use shoal_api::{FindTaskRequest, FindTaskResponse, Task};
+use shoal_api::{FindTaskRequest, FindTaskResponse, Service, Task, TaskState};
 use shoal_client::Client;
 use shoal_proxy::target::task_named;
 use shoal_shim::exec::{Exec, Streams};
@@ -103,16 +103,18 @@ fn become_it(found: &FindTaskResponse, args: Args) -> anyhow::Result<()> {
 
 /// The running task that a word means, where the managers can be asked for it.
 async fn elsewhere(client: &Client, word: &str) -> Option<Task> {
-    let mut tasks = client.tasks().await.ok()?;
+    let mut tasks = client.task_candidates(&[word.to_owned()]).await.ok()?;
+    tasks.retain(|task| task.is_up() && !task.is_forwarder());
     if let Some(task) = task_named(&tasks, word) {
         return Some(task.clone());
     }
-    tasks.retain(Task::is_up);
-    let of_service = tasks.iter().filter(|it| {
-        it.service_name == word && it.desired_state() == shoal_api::TaskState::Running
-    });
-    if let Some(first) = of_service.min_by_key(|it| it.slot) {
-        return Some(first.clone());
+    let services: Vec<Service> = client.meant(vec![word.to_owned()]).await.ok()?;
+    if let Some(service) = services.iter().find(|it| it.name() == word) {
+        let own = client.tasks_of(&[&service.id], &[]).await.ok()?.into_iter();
+        let running = own.filter(|it| it.is_up() && it.desired_state() == TaskState::Running);
+        if let Some(first) = running.min_by_key(|it| it.slot) {
+            return Some(first);
+        }
     }
     tasks.retain(|task| !word.is_empty() && task.id.starts_with(word));
     tasks.pop().filter(|_| tasks.is_empty())

@@ -9,15 +9,13 @@ use hyper_util::rt::TokioIo;
 use rustix::termios::tcgetwinsize;
 use serde_json::json;
 use shoal_api::Task;
+use shoal_api::bulk::PIECE_BYTES;
 use shoal_client::Client;
 use shoal_client::node::{NodeApi, body};
 use shoal_proxy::target::is_engine_id;
 use shoal_shim::exec::{Exec, Raw, Streams};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::signal::unix::{SignalKind, signal};
-
-/// Bytes that are passed on at a time.
-const PIECE: usize = 32 << 10;
 
 /// Runs it to its end; gives its exit code.
 ///
@@ -77,7 +75,7 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
 async fn hear(stdin: bool, mut command: impl AsyncWrite + Unpin) -> std::convert::Infallible {
     if stdin {
         // A command that hears no more may still speak.
-        let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut command).await;
+        let _ = shoal_proxy::copy(tokio::io::stdin(), &mut command).await;
         let _ = command.shutdown().await;
     }
     std::future::pending().await
@@ -112,7 +110,7 @@ async fn pass_all(
     mut said: impl AsyncRead + Unpin,
     lost: impl Fn() -> anyhow::Error,
 ) -> Result<()> {
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; PIECE_BYTES];
     loop {
         match said.read(&mut piece).await.map_err(|_| lost())? {
             0 => return Ok(()),
@@ -126,7 +124,7 @@ async fn pass_frames(
     mut said: impl AsyncRead + Unpin,
     lost: impl Fn() -> anyhow::Error,
 ) -> Result<()> {
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; PIECE_BYTES];
     loop {
         let mut header = [0; 8];
         match said.read_exact(&mut header).await {
@@ -136,7 +134,7 @@ async fn pass_frames(
         let [stream, _, _, _, length @ ..] = header;
         let mut left = u32::from_be_bytes(length) as usize;
         while left > 0 {
-            let end = left.min(PIECE);
+            let end = left.min(PIECE_BYTES);
             let length = said.read(&mut piece[..end]).await.map_err(|_| lost())?;
             match (length, stream) {
                 (0, _) => return Err(lost()),

@@ -170,7 +170,8 @@ impl Selection {
         if selection.is_worker() && args.node.iter().all(|name| *name == selection.own.name) {
             return Ok(selection);
         }
-        let (services, nodes) = (client.services().await?, client.nodes().await?);
+        let services: Vec<shoal_api::Service> = client.candidates(&args.service).await?;
+        let nodes = client.nodes().await?;
         for name in &mut selection.request.services {
             let service = resolve(name, &services)?;
             selection.services.push(service.id.clone());

@@ -3,7 +3,6 @@
 use shoal_api::{Service, ServiceSpec, UpdateServiceRequest};
 use shoal_client::preflight::{check_write, require_added};
 use shoal_client::{Client, out_of_sequence};
-use shoal_docker_model::resolve::resolve;
 
 /// Writers that take turns with others give up after so many lost races.
 const ATTEMPTS: usize = 5;
@@ -34,8 +33,7 @@ pub async fn change(
 ) -> anyhow::Result<Service> {
     let mut control = client.control().await?;
     for attempt in 1.. {
-        let services = client.services().await?;
-        let service = resolve(word, &services)?;
+        let service: &Service = &client.resolve(word).await?;
         let mut request = UpdateServiceRequest {
             service_id: service.id.clone(),
             version: service.version(),

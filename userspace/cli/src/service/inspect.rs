@@ -25,7 +25,7 @@ pub struct Args {
 /// The first word that means nothing, after those that were found, or what the daemon answered.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     args.style.check()?;
-    let services = client.services().await?;
+    let services: Vec<shoal_api::Service> = client.candidates(&args.services).await?;
     let found: Vec<_> = args.services.iter().map(|word| resolve(word, &services)).collect();
     let services = found.iter().flatten();
     let mut documents: Vec<Value> = services.map(|service| service.document()).collect();

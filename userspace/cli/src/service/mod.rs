@@ -99,7 +99,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Rm { services } => rm::run(client, &services).await,
         Verb::Inspect(args) => inspect::run(client, args).await,
         Verb::Ps { list, services: words } => {
-            let services = client.services().await?;
+            let services: Vec<shoal_api::Service> = client.candidates(&words).await?;
             let found: Vec<_> = words.iter().map(|word| resolve(word, &services)).collect();
             let ids: Vec<&str> = found.iter().flatten().map(|s| s.id.as_str()).collect();
             if !ids.is_empty() {

@@ -1,6 +1,6 @@
 //! `shoal service rm`.
 
-use shoal_api::RemoveServiceRequest;
+use shoal_api::{RemoveServiceRequest, Service};
 use shoal_client::Client;
 use shoal_docker_model::resolve::resolve;
 
@@ -11,7 +11,7 @@ use crate::each::each;
 /// # Errors
 /// The first word that means nothing or could not be removed.
 pub async fn run(client: &Client, words: &[String]) -> anyhow::Result<()> {
-    let services = client.services().await?;
+    let services: Vec<Service> = client.candidates(words).await?;
     let control = client.control().await?;
     each(words, async |word| {
         let service_id = resolve(word, &services)?.id.clone();

@@ -15,7 +15,8 @@ pub fn warn(before: Option<&ServiceSpec>, now: &ServiceSpec) {
 
 /// The managers roll a failed update back as a whole, with the restrictions that it added.
 pub(super) async fn of_automatic_rollbacks(client: &Client, written: &[shoal_api::Service]) {
-    for now in client.services().await.unwrap_or_default() {
+    let ids = Vec::from_iter(written.iter().map(|it| it.id.as_str()));
+    for now in client.services_of(&ids).await.unwrap_or_default() {
         let written = written.iter().find(|it| it.id == now.id).and_then(|it| it.spec.as_ref());
         if let Some((written, now)) = written.zip(now.spec.as_ref()) {
             let wider = now.access().widenings(&written.access());

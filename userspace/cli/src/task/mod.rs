@@ -114,10 +114,11 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
         Verb::Start(slots) => slot::run(client, &slots, SlotAction::Start, false).await,
         Verb::Restart(it) => slot::run(client, &it.slots, SlotAction::Restart, it.force).await,
         Verb::Inspect { format, tasks: words } => {
-            let mut tasks = client.tasks_and_forwarders(&[], &[]).await?;
-            sort(&mut tasks);
-            let networks =
-                client.networks().await?.into_iter().map(|it| (it.id.clone(), it)).collect();
+            let tasks = client.task_candidates(&words).await?;
+            let attachments = tasks.iter().flat_map(|task| &task.attachments);
+            let ids = attachments.map(|it| it.network_id.clone()).collect();
+            let networks: Vec<shoal_api::Network> = client.meant(ids).await?;
+            let networks = networks.into_iter().map(|it| (it.id.clone(), it)).collect();
             let found = Vec::from_iter(words.iter().map(|word| resolve(word, &tasks)));
             let documents =
                 Vec::from_iter(found.iter().flatten().map(|it| inspect::task(it, &networks)));

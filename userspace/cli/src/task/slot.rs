@@ -46,10 +46,10 @@ pub(super) async fn run(
     action: SlotAction,
     force: bool,
 ) -> Result<()> {
-    let (services, policy) = (client.services().await?, args.wait.begin());
+    let policy = args.wait.begin();
     let mut slots = Vec::new();
     for word in &args.tasks {
-        slots.push((word, Slot::find(client, &services, word).await?));
+        slots.push((word, Slot::find(client, word).await?));
     }
     // Members that start may need each other to become ready.
     let at_once = if action == SlotAction::Start { slots.len() } else { 1 };
@@ -85,14 +85,16 @@ struct Slot<'a> {
 
 impl<'a> Slot<'a> {
     /// A stopped slot may have no task any more, so names are read without the tasks.
-    async fn find(client: &'a Client, services: &[Service], word: &str) -> Result<Self> {
-        let named = word.rsplit_once('.').and_then(|(name, number)| {
-            Some((services.iter().find(|it| it.name() == name)?.id.clone(), number.parse().ok()?))
-        });
-        if let Some((service_id, number)) = named {
-            return Ok(Self { client, service_id, number });
+    async fn find(client: &'a Client, word: &str) -> Result<Self> {
+        if let Some((name, number)) = word.rsplit_once('.')
+            && let Ok(number) = number.parse()
+            && let services = client.meant::<Service>(vec![name.to_owned()]).await?
+            && let Some(service) = services.into_iter().find(|it| it.name() == name)
+        {
+            return Ok(Self { client, service_id: service.id, number });
         }
-        let tasks = client.tasks().await?;
+        let mut tasks = client.task_candidates(&[word.to_owned()]).await?;
+        tasks.retain(|task| !task.is_forwarder());
         let task = resolve(word, &tasks)?;
         Ok(Self { client, service_id: task.service_id.clone(), number: task.slot })
     }

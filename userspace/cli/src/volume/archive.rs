@@ -2,10 +2,12 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, Write};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
+use shoal_api::bulk::PIECE_BYTES;
 use shoal_api::volume_use::VIEW_TIMEOUT;
 use shoal_api::{ExportVolumeRequest, VolumePiece, VolumeState};
 use shoal_client::Client;
@@ -18,8 +20,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::inventory::{Inventory, Scope};
 use super::progress::with_progress;
 use crate::partial_file::Partial;
-
-const PIECE_BYTES: u64 = 256 << 10;
 
 /// Flags and arguments of `shoal volume export`.
 #[derive(clap::Args)]
@@ -76,10 +76,14 @@ pub async fn export(client: &Client, args: ExportArgs) -> Result<()> {
     let inventory = Scope { node: args.node.into_iter().collect() }.list(client, false).await?;
     let node = holder(&inventory, name)?.with_context(|| format!("get {name}: no such volume"))?;
     let volume = Some(reference(name, inventory.services()));
-    let request = ExportVolumeRequest { volume, force: args.force, outdated: args.outdated };
+    let request =
+        ExportVolumeRequest { volume, force: args.force, outdated: args.outdated, xxh3: true };
     let chunks = download(node, request).await?;
     let chunks = if args.quiet { chunks } else { with_progress(chunks) };
-    let Some(path) = output else { return write(chunks, io::stdout()).await };
+    let Some(path) = output else {
+        // `Stdout` would look for line feeds, and split each write at the last one.
+        return write(chunks, File::from(io::stdout().as_fd().try_clone_to_owned()?)).await;
+    };
     let mut partial = Partial::new(&path)?;
     partial.write_all(chunks.map_ok(|piece| piece.data)).await?;
     partial.finish(true)
@@ -141,10 +145,15 @@ fn read(path: Option<&Path>) -> Result<Chunks> {
     // Not a thread of the runtime, whose end would wait for a silent pipe.
     std::thread::spawn(move || {
         loop {
-            let mut data = Vec::new();
-            let read = input.by_ref().take(PIECE_BYTES).read_to_end(&mut data);
+            let mut data = Vec::with_capacity(PIECE_BYTES);
+            let read = input.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut data);
             let last = !matches!(read, Ok(1..));
-            let piece = read.map(|_| VolumePiece { data, last, total_bytes, error: String::new() });
+            let piece = read.map(|_| VolumePiece {
+                data: data.into(),
+                last,
+                total_bytes,
+                error: String::new(),
+            });
             if sender.blocking_send(piece.context("read the archive")).is_err() || last {
                 break;
             }

@@ -6,16 +6,17 @@ use anyhow::{Error, Result, anyhow, bail};
 use futures::FutureExt as _;
 use shoal_api::{ErrorReason, ExistingCopy, VolumeLocation};
 use shoal_client::Client;
+use shoal_client::error::describe;
 use shoal_client::node::NodeRuntime;
 use shoal_client::rollout::Awaited;
 use shoal_client::volume::locations;
 use shoal_client::volume::moving::Move;
-use shoal_client::volume::transfer::Chunks;
+use shoal_client::volume::transfer::Meter;
 use shoal_docker_model::resolve::resolve;
 use shoal_terminal::say;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::progress::with_progress;
+use super::progress::meter;
 use crate::service::{Wait, WaitPolicy, wait_all};
 use crate::warn;
 
@@ -73,11 +74,25 @@ pub async fn run(client: &Client, args: &Args) -> Result<()> {
     };
     let quiet = args.wait.quiet;
     let progress: fn(&str) = if quiet { |_| {} } else { |line| eprintln!("{line}") };
-    let meter: fn(Chunks) -> Chunks = if quiet { |chunks| chunks } else { with_progress };
+    let meter: Meter = if quiet { || Box::new(|_| {}) } else { meter };
     let (volume, force) = (&*args.volume, args.force);
     let moving = Move { client, volume, from, to, existing, force, progress, meter };
     let planned = plan(&moving, args.wait.begin()).await?;
-    let moved = moving.run(&planned, interrupted()?.boxed()).await?;
+    moving.check(&planned).await?;
+    let mut interrupted = interrupted()?.boxed();
+    let staging = async {
+        let mut staged = moving.stage(&planned).await?;
+        moving.catch_up(&mut staged).await?;
+        // A member may have failed during a long copy.
+        plan(&moving, args.wait.begin()).await.map(|_| staged)
+    };
+    let staged = tokio::select! {
+        staged = staging => staged,
+        error = &mut interrupted => Err(error),
+    };
+    let stays =
+        |error| anyhow!("{}\nVolume {volume} stays on {}.", describe(&error), moving.from.name);
+    let moved = moving.run(staged.map_err(stays)?, interrupted).await?;
     report(&moving, &moved);
     if args.wait.detach {
         return Ok(());

@@ -14,11 +14,16 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows how much of an archive has passed.
 pub fn with_progress(chunks: Chunks) -> Chunks {
+    chunks.inspect_ok(meter()).boxed()
+}
+
+/// Makes a function that shows the progress when it is given each piece.
+pub fn meter() -> Box<dyn FnMut(&VolumePiece) + Send> {
     let style = ProgressStyle::with_template("{msg}, {decimal_bytes_per_sec}");
     let bar = ProgressBar::no_length().with_style(style.expect("the template is well formed"));
     let bar = bar.with_finish(ProgressFinish::AndClear);
     let (mut total, mut reported, is_terminal) = (0, Instant::now(), io::stderr().is_terminal());
-    let show = move |piece: &VolumePiece| {
+    Box::new(move |piece: &VolumePiece| {
         bar.inc(piece.data.len() as u64);
         total = piece.total_bytes.max(total);
         let text = match bar.position() {
@@ -30,6 +35,5 @@ pub fn with_progress(chunks: Chunks) -> Chunks {
             reported = Instant::now();
         }
         bar.set_message(text);
-    };
-    chunks.inspect_ok(show).boxed()
+    })
 }

@@ -19,6 +19,7 @@ use hyper::upgrade::Upgraded;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::Value;
+use shoal_api::bulk::WINDOW_BYTES;
 use shoal_api::escape;
 use shoal_proxy::frames;
 use shoal_proxy::grpc::{self, Streaming};
@@ -81,6 +82,7 @@ impl NodeApi {
         }
         let mut http2 = http2::Builder::new(TokioExecutor::new());
         http2.max_frame_size(grpc::MESSAGE_BYTES_MAX);
+        http2.initial_stream_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (mut sender, connection) = http2.handshake(hyper::upgrade::on(response).await?).await?;
         tokio::spawn(connection);
         *request.uri_mut() = format!("http://node{}", request.uri().path()).parse()?;
@@ -90,7 +92,8 @@ impl NodeApi {
     /// Makes the call in the form that a node of release 0.3.0 serves.
     async fn grpc_of_0_3(mut self, request: Request<Body>) -> Result<Response<Body>> {
         let method = request.uri().path();
-        let streaming = grpc::allowed(method).context("other nodes do not serve this method")?;
+        let streaming = grpc::allowed(method).filter(|it| *it != Streaming::Both);
+        let streaming = streaming.context("the node does not serve this method")?;
         let request = Request::post(frames::path(method, streaming)).body(match streaming {
             Streaming::Requests => stream_body(frames::stream_from_grpc(request.into_body())),
             _ => body(frames::message_from_grpc(request.into_body()).await?),

@@ -12,7 +12,8 @@ use shoal_api::runtime_client::RuntimeClient;
 use shoal_api::{
     CheckTasksRequest, ExportVolumeRequest, Finding, FlowsRequest, FlowsResponse,
     ImportVolumeRequest, ListSocketsRequest, ListVolumesRequest, Node, NodeState,
-    RemoveVolumeRequest, TaskSpec, Volume, VolumePiece, escape,
+    ReceiveVolumeRequest, ReceiveVolumeResponse, RemoveVolumeRequest, SendVolumeRequest, TaskSpec,
+    Volume, VolumePiece, escape,
 };
 use shoal_proxy::grpc;
 use shoal_proxy::response::{ResponseError, deadline};
@@ -135,6 +136,22 @@ impl<'a> NodeRuntime<'a> {
     ) -> Result<()> {
         let imported = self.runtime().await?.import_volume(requests).await;
         imported.map(drop).map_err(|status| self.route.error(status))
+    }
+
+    /// Streams the rounds of a move. The caller limits how long each piece may take.
+    pub(crate) async fn send_volume(
+        &self,
+        requests: ReceiverStream<SendVolumeRequest>,
+    ) -> Result<BoxStream<'static, Result<VolumePiece>>> {
+        self.stream(self.runtime().await?.send_volume(requests).await)
+    }
+
+    /// Stages the rounds of a move. The caller limits how long each may take.
+    pub(crate) async fn receive_volume(
+        &self,
+        requests: ReceiverStream<ReceiveVolumeRequest>,
+    ) -> Result<BoxStream<'static, Result<ReceiveVolumeResponse>>> {
+        self.stream(self.runtime().await?.receive_volume(requests).await)
     }
 
     /// Returns the transport to the node, and the size limit of its messages.

@@ -31,7 +31,7 @@ pub async fn explain_failure(client: &Client, written: &Service) -> String {
         "`shoal service ps {name}` and `shoal service logs {name}` show more; the \
          service was not removed"
     ));
-    let services = client.services().await.unwrap_or_default();
+    let services = client.services_of(&[&written.id]).await.unwrap_or_default();
     let now = services.iter().find(|it| it.id == written.id && it.previous_spec.is_some());
     if now.and_then(|it| it.update_status.as_ref()).is_some_and(|it| it.state().is_unfinished()) {
         lines.push(format!("To roll back: shoal service rollback {name}"));

@@ -97,7 +97,7 @@ impl<'a> Rollout<'a> {
             self.interval.tick().await;
             let queries = async {
                 let (services, tasks) =
-                    (client.services().await?, client.tasks_of(&ids, &[]).await?);
+                    (client.services_of(&ids).await?, client.tasks_of(&ids, &[]).await?);
                 // The status comes last, so that it is not older than the tasks.
                 anyhow::Ok((services, tasks, client.nodes().await?, client.status().await?))
             };
@@ -112,6 +112,7 @@ impl<'a> Rollout<'a> {
             let report = service.map_or(Report::Removed, |service| {
                 let state =
                     evaluate(&Snapshot { service, tasks: &tasks, nodes: &nodes, status: &status });
+                let state = state.after(&awaited.service);
                 let state = if awaited.until_complete { state.until_complete() } else { state };
                 // The tasks of a paused update may all run, but not with the new spec.
                 if !awaited.changed && state.converged() && !state.update.0.is_paused() {

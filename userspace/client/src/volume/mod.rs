@@ -2,4 +2,5 @@
 
 pub mod locations;
 pub mod moving;
+mod rounds;
 pub mod transfer;

@@ -1,31 +1,45 @@
-//! Moves a volume: stops its tasks, copies and verifies it, and starts them there.
+//! Moves a volume: copies it while its tasks run, stops them, sends what has changed, verifies the
+//! copy, and starts them there.
 //!
 //! The managers hold the tasks back for as long as the client renews its lease, and switch to the
 //! target in one write. If the client dies before that, the tasks start again on the source.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, anyhow, ensure};
 use futures::future::BoxFuture;
 use shoal_api::local_volume::MOVE_LEASE;
 use shoal_api::update_volume_location_request::Action;
-use shoal_api::{BeginVolumeMove, ExistingCopy, Node, NodeState, Task, Volume, VolumeLocation};
+use shoal_api::{
+    BeginVolumeMove, ExistingCopy, Node, NodeState, Task, Volume, VolumeLocation, VolumeRef,
+};
 use shoal_docker_model::human::size;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::locations;
-use super::transfer::{self, Chunks};
+use super::rounds::Rounds;
+use super::transfer::{self, Meter, on_node};
 use crate::client::Client;
 use crate::error::describe;
 use crate::node::NodeRuntime;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// For a node to unmount a volume after its last task has ended.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the source to mark its copy, which it is told at its next heartbeat.
 const MARK_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a round that is this short, another one would not shorten the downtime noticeably.
+const SHORT_ROUND: Duration = Duration::from_millis(500);
+/// The feature level from which nodes copy in rounds. Older ones copy after the tasks have stopped.
+const ROUNDS_LEVEL: u32 = 6;
+/// The most rounds before the tasks are stopped.
+const ROUNDS_MAX: usize = 5;
+
+/// The copies that the target has staged, by volume.
+#[derive(Default)]
+pub struct Staged(BTreeMap<String, (VolumeRef, Option<Rounds>)>);
 
 /// The move of a volume, and of those that a task mounts together with it.
 pub struct Move<'a> {
@@ -43,8 +57,8 @@ pub struct Move<'a> {
     pub force: bool,
     /// Receives a line for each step.
     pub progress: fn(&str),
-    /// Observes the chunks of each archive.
-    pub meter: fn(Chunks) -> Chunks,
+    /// Observes the pieces of each round.
+    pub meter: Meter,
 }
 
 impl Move<'_> {
@@ -53,20 +67,67 @@ impl Move<'_> {
         self.begin(true).await
     }
 
-    /// Moves the planned copies, and returns them as they were when the move began.
+    /// Copies the planned volumes while their tasks run, until a further round would gain little.
+    /// The managers know nothing of this, and dropping the result undoes it.
+    pub async fn stage(&self, planned: &[VolumeLocation]) -> Result<Staged> {
+        let mut staged = Staged::default();
+        if self.existing == ExistingCopy::Use {
+            return Ok(staged);
+        }
+        let (from, to) = (&self.from.name, &self.to.name);
+        let nodes: Vec<Node> =
+            self.client.meant(vec![self.from.id.clone(), self.to.id.clone()]).await?;
+        let has_rounds = nodes.iter().all(|node| node.feature_level() >= ROUNDS_LEVEL);
+        let services = self.client.services().await?;
+        for VolumeLocation { name, .. } in planned {
+            let volume = transfer::reference(name, &services);
+            let mut rounds = None;
+            if has_rounds {
+                (self.progress)(&format!("Copying {name} from {from} to {to}"));
+                let replace = self.existing == ExistingCopy::Replace;
+                let opened = Rounds::open(volume.clone(), &self.from, &self.to, replace).await?;
+                let bytes = rounds.insert(opened).next(false, self.meter).await?;
+                (self.progress)(&format!("Copied {}", size(bytes)));
+            }
+            staged.0.insert(name.clone(), (volume, rounds));
+        }
+        Ok(staged)
+    }
+
+    /// Sends what has changed since the last round, and again for as long as that gets faster.
+    pub async fn catch_up(&self, staged: &mut Staged) -> Result<()> {
+        let mut previous = Duration::MAX;
+        for _ in 1..ROUNDS_MAX {
+            let (began, mut bytes) = (Instant::now(), 0);
+            for rounds in staged.0.values_mut().filter_map(|(_, rounds)| rounds.as_mut()) {
+                bytes += rounds.next(false, self.meter).await?;
+            }
+            let took = began.elapsed();
+            if took < SHORT_ROUND {
+                break;
+            }
+            (self.progress)(&format!("Copied {} of changes", size(bytes)));
+            if took > previous / 4 * 3 {
+                break;
+            }
+            previous = took;
+        }
+        Ok(())
+    }
+
+    /// Moves the staged copies, and returns them as they were when the move began.
     ///
     /// * `interrupted` - cancels the move with its error, if it resolves before the commit.
     pub async fn run(
         &self,
-        planned: &[VolumeLocation],
+        staged: Staged,
         interrupted: BoxFuture<'_, Error>,
     ) -> Result<Vec<VolumeLocation>> {
-        self.check(planned).await?;
         let sources = self.begin(false).await?;
         let moving = sources.first().and_then(|source| source.moving.as_ref());
         let id = &moving.context("the move has timed out: run it again")?.id;
         let mut outcome = tokio::select! {
-            copied = self.stop_and_copy(&sources) => copied,
+            copied = self.stop_and_copy(&sources, staged) => copied,
             lost = self.renew(id) => Err(lost),
             error = interrupted => Err(error),
         };
@@ -88,7 +149,7 @@ impl Move<'_> {
     }
 
     /// Asks the nodes for what the managers do not know, before any task is stopped.
-    async fn check(&self, sources: &[VolumeLocation]) -> Result<()> {
+    pub async fn check(&self, sources: &[VolumeLocation]) -> Result<()> {
         let (from, to) = (&self.from.name, &self.to.name);
         let on_target = self.to.volumes(false).await.with_context(|| format!("node {to}"))?;
         for VolumeLocation { name, .. } in sources {
@@ -116,15 +177,37 @@ impl Move<'_> {
         Ok(())
     }
 
-    async fn stop_and_copy(&self, sources: &[VolumeLocation]) -> Result<()> {
-        self.wait_for_tasks(sources).await?;
+    async fn stop_and_copy(&self, sources: &[VolumeLocation], mut staged: Staged) -> Result<()> {
+        let (from, to) = (&self.from, &self.to);
+        let mut copies = Vec::new();
         for VolumeLocation { name, .. } in
             sources.iter().filter(|_| self.existing != ExistingCopy::Use)
         {
-            self.wait_for_unmount(name).await?;
-            (self.progress)(&format!("Copying {name} from {} to {}", self.from.name, self.to.name));
-            let bytes = transfer::copy(self.client, name, &self.from, &self.to, self.meter).await?;
-            (self.progress)(&format!("Copied and verified {}", size(bytes)));
+            let changed = || format!("volume {name} has come to belong to this move: run it again");
+            copies.push(staged.0.remove(name).with_context(changed)?);
+        }
+        self.wait_for_tasks(sources).await?;
+        for (volume, rounds) in copies {
+            let name = volume.name.clone();
+            self.wait_for_unmount(&name).await?;
+            if let Some(mut rounds) = rounds {
+                let bytes = size(rounds.next(true, self.meter).await?);
+                (self.progress)(&format!(
+                    "Copied the last {bytes} of {name}, and verified the copy"
+                ));
+            } else {
+                (self.progress)(&format!("Copying {name} from {} to {}", from.name, to.name));
+                let bytes = transfer::copy(volume, from, to, self.meter).await?;
+                (self.progress)(&format!("Copied and verified {}", size(bytes)));
+            }
+            // The source's own check has ended before the target's sync.
+            let listed = from.volumes(false).await.map_err(|error| on_node(&from.name, error))?;
+            let is_mounted = listed.iter().any(|it| it.name == name && it.is_mounted());
+            ensure!(
+                !is_mounted,
+                "volume {name} was mounted on {} during the copy: try again",
+                from.name
+            );
         }
         Ok(())
     }

@@ -14,34 +14,28 @@ use shoal_proxy::response::TIMEOUT;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::client::Client;
 use crate::node::NodeRuntime;
 
 /// For the target to sync the copy and to delete the files that it replaces.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+pub(super) const COMMIT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// An archive. It ends with its last piece or with an error.
 pub type Chunks = BoxStream<'static, Result<VolumePiece>>;
+/// Makes an observer of the pieces of one archive or round.
+pub type Meter = fn() -> Box<dyn FnMut(&VolumePiece) + Send>;
 
-/// Copies a volume over that of another node, which verifies it. Returns the archive's size.
+/// Copies a volume as one archive, as nodes of release 0.3.0 need it. Returns the archive's size.
 ///
 /// # Errors
 /// The source is mounted or changed during the copy, the target refuses, or a node fails.
 pub(super) async fn copy(
-    client: &Client,
-    name: &str,
+    volume: VolumeRef,
     from: &NodeRuntime<'_>,
     to: &NodeRuntime<'_>,
-    meter: fn(Chunks) -> Chunks,
+    meter: Meter,
 ) -> Result<u64> {
-    let volume = reference(name, &client.services().await?);
     let request = ExportVolumeRequest { volume: Some(volume.clone()), ..<_>::default() };
     let chunks = download(from, request).await?;
-    let bytes = upload(to, volume, true, meter(chunks)).await?;
-    // The source's own check has ended before the target's sync.
-    let listed = from.volumes(false).await.map_err(|error| on_node(&from.name, error))?;
-    let is_mounted = listed.iter().any(|it| it.name == name && it.is_mounted());
-    ensure!(!is_mounted, "volume {name} was mounted on {} during the copy: try again", from.name);
-    Ok(bytes)
+    upload(to, volume, true, chunks.inspect_ok(meter()).boxed()).await
 }
 
 /// Names a volume in the runtime that runs its service's tasks.
@@ -57,12 +51,18 @@ pub async fn download(node: &NodeRuntime<'_>, request: ExportVolumeRequest) -> R
     let chunks = chunks.map_err(|error| on_node(&name, error))?;
     let checked = stream::try_unfold(Some(chunks), |chunks| async {
         let Some(mut chunks) = chunks else { return Ok(None) };
-        let piece = in_time(chunks.next()).await?.context("the connection was lost")??;
-        ensure!(piece.error.is_empty(), "{}", escape::terminal(&piece.error));
+        let piece = next_piece(&mut chunks).await?;
         let rest = (!piece.last).then_some(chunks);
         Ok(Some((piece, rest)))
     });
     Ok(checked.map_err(move |error| on_node(&name, error)).boxed())
+}
+
+/// Waits for a piece that must come.
+pub(super) async fn next_piece(chunks: &mut Chunks) -> Result<VolumePiece> {
+    let piece = in_time(chunks.next()).await?.context("the connection was lost")??;
+    ensure!(piece.error.is_empty(), "{}", escape::terminal(&piece.error));
+    Ok(piece)
 }
 
 /// Imports an archive, and returns its size.
@@ -95,12 +95,12 @@ pub async fn upload(
     Ok(bytes)
 }
 
-async fn in_time<T>(step: impl Future<Output = T>) -> Result<T> {
+pub(super) async fn in_time<T>(step: impl Future<Output = T>) -> Result<T> {
     let stalled = |_| anyhow!("no progress for {} s: check the node", TIMEOUT.as_secs());
     timeout(TIMEOUT, step).await.map_err(stalled)
 }
 
-fn on_node(name: &str, error: anyhow::Error) -> anyhow::Error {
+pub(super) fn on_node(name: &str, error: anyhow::Error) -> anyhow::Error {
     let error = error
         .downcast()
         .map_or_else(|other| other, |it: tonic::Status| anyhow!("{}", it.message()));

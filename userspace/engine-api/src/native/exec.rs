@@ -15,6 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use serde_json::json;
+use shoal_api::bulk::PIECE_BYTES;
 use shoal_docker_model::object;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split,
@@ -37,8 +38,6 @@ use crate::version::NEWEST;
 const KILLED: i32 = 137;
 /// Exit code of one that could not be started.
 const CANNOT_RUN: i32 = 126;
-/// Bytes that are passed on at a time.
-const PIECE: usize = 32 << 10;
 
 object! {
     /// What a client wants to run.
@@ -143,8 +142,8 @@ pub async fn start(
             (Some(Client::Upgraded(upgrade)), response.into_response())
         }
         None => {
-            let (says, hears) = duplex(PIECE);
-            let body = Body::from_stream(ReaderStream::new(hears));
+            let (says, hears) = duplex(PIECE_BYTES);
+            let body = Body::from_stream(ReaderStream::with_capacity(hears, PIECE_BYTES));
             let body = holding(body, gone.clone().drop_guard());
             // Docker calls it so in this case, with frames too.
             let kind = [(CONTENT_TYPE, stream_kind(false, version))];
@@ -261,7 +260,7 @@ async fn serve(
 /// Passes on what a client says; ends only where it broke off. One that has said all may listen.
 async fn hear(client: &mut Option<impl AsyncRead + Unpin>, mut command: Option<Writes>) {
     let Some(client) = client else { return std::future::pending().await };
-    let mut piece = vec![0; PIECE];
+    let mut piece = vec![0; PIECE_BYTES];
     while let Ok(length) = client.read(&mut piece).await {
         if length == 0 {
             // The command hears that this was all.
@@ -283,7 +282,7 @@ async fn speak(
     output: Output,
     client: &mut Option<impl AsyncWrite + Unpin>,
 ) {
-    let (mut out, mut err) = (vec![0; PIECE], vec![0; PIECE]);
+    let (mut out, mut err) = (vec![0; PIECE_BYTES], vec![0; PIECE_BYTES]);
     while stdout.is_some() || stderr.is_some() {
         let (stream, is_attached, piece) = tokio::select! {
             read = heard(&mut stdout, &mut out) => (1, output.stdout, &out[..read]),

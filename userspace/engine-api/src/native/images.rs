@@ -185,9 +185,9 @@ pub async fn load(State(daemon): State<Daemon>, request: Request) -> Result<Resp
             let frame = frame
                 .map_err(|error| Error::bad(format!("cannot read the request body: {error}")))?;
             let Ok(data) = frame.into_data() else { continue };
-            for data in data.chunks(PIECE) {
+            for data in data.chunks(PIECE).map(|piece| data.slice_ref(piece)) {
                 // The daemon says why it wants no more.
-                if pieces.send(LoadImagesPiece { data: data.to_vec() }).await.is_err() {
+                if pieces.send(LoadImagesPiece { data }).await.is_err() {
                     return Ok(());
                 }
             }

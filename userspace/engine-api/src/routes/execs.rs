@@ -129,7 +129,8 @@ pub(super) async fn running(daemon: &Daemon, word: &str) -> Result<Option<Task>,
     if word.is_empty() || !is_manager(&daemon.info().await?) {
         return Ok(None);
     }
-    let tasks = daemon.tasks().await?;
+    let mut tasks: Vec<Task> = daemon.meant(vec![word.to_owned()]).await?;
+    tasks.retain(|task| task.attached_container().is_none() && !task.is_forwarder());
     Ok(task_named(&tasks, word).or_else(|| task_in_container(&tasks, word)).cloned())
 }
 

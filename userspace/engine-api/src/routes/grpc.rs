@@ -14,6 +14,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioExecutor;
+use shoal_api::bulk::WINDOW_BYTES;
 use shoal_client::Client;
 use shoal_proxy::frames;
 use shoal_proxy::grpc::{self, Streaming};
@@ -40,13 +41,16 @@ impl Switch {
         });
         let mut server = http2::Builder::new(TokioExecutor::new());
         server.max_frame_size(grpc::MESSAGE_BYTES_MAX);
+        server
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
         server.serve_connection(upgrade.await?, service).await
     }
 }
 
 pub fn for_others() -> Router<Daemon> {
     let mut router = Router::new().route(grpc::UPGRADE_PATH, post(switch));
-    for (method, streaming) in grpc::METHODS {
+    for (method, streaming) in grpc::METHODS.into_iter().filter(|it| it.1 != Streaming::Both) {
         let handler = move |State(daemon), request| call_of_0_3(daemon, method, streaming, request);
         router = router.route(&frames::path(method, streaming), post(handler));
     }

@@ -54,13 +54,13 @@ impl Proxy for Worker {
         tokio::spawn(async move {
             while let Ok(Some(ProxyPiece { mut data, .. })) = pieces.message().await {
                 if is_0_3 && data.starts_with(b"POST /grpc ") {
-                    data[6..10].copy_from_slice(b"none");
+                    data = [&data[..6], b"none", &data[10..]].concat().into();
                 }
                 requests.write_all(&data).await.ok();
             }
         });
-        let pieces = ReaderStream::new(responses)
-            .map_ok(|data| ProxyPiece { data: data.into(), ..<_>::default() });
+        let pieces =
+            ReaderStream::new(responses).map_ok(|data| ProxyPiece { data, ..<_>::default() });
         Ok(tonic::Response::new(pieces.err_into().boxed()))
     }
 }
@@ -79,7 +79,7 @@ fn volumes(name: String) -> ListVolumesResponse {
 
 fn archive() -> [VolumePiece; 3] {
     [(1, false), (2, false), (3, true)].map(|(byte, last)| VolumePiece {
-        data: vec![byte; 200_000],
+        data: vec![byte; 200_000].into(),
         last,
         ..<_>::default()
     })
@@ -120,7 +120,7 @@ async fn a_nodes_messages_have_a_size_limit_and_its_errors_are_escaped() {
 
         worker.answers(
             "Runtime/ExportVolume",
-            VolumePiece { data: vec![0; 2 << 20], last: true, ..<_>::default() },
+            VolumePiece { data: vec![0; 2 << 20].into(), last: true, ..<_>::default() },
         );
         let export = async { download(&node, <_>::default()).await?.try_next().await };
         assert!(export.await.is_err());

@@ -45,7 +45,7 @@ impl Proxy for Workers {
         let node_id = pieces.message().await?.unwrap().node_id;
         let Self { reply, requests } = self.clone();
         let lines = pieces.filter_map(|piece| {
-            let text = String::from_utf8(piece.unwrap_or_default().data).unwrap();
+            let text = String::from_utf8(piece.unwrap_or_default().data.into()).unwrap();
             future::ready(text.split_once(" HTTP/1.1").map(|(line, _)| line.to_owned()))
         });
         let replies = lines.flat_map(move |line| {

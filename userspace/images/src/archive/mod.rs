@@ -10,7 +10,7 @@ mod error;
 mod sparse;
 
 use std::fs::File;
-use std::io::{self, Read, Seek as _, SeekFrom};
+use std::io::{self, BufRead, Read, Seek as _, SeekFrom};
 
 pub(crate) use sparse::Part;
 use tar::{EntryType, Header};
@@ -18,6 +18,7 @@ use tar::{EntryType, Header};
 pub use self::error::ArchiveError;
 use self::error::NOTE_MAX;
 pub(crate) use self::error::read;
+use crate::bulk;
 
 /// Size of a header, and what everything is padded to.
 const BLOCK: u64 = 512;
@@ -59,7 +60,7 @@ pub(crate) struct Entry {
     pub(crate) modified_ns: u32,
     pub(crate) size: u64,
     /// Of a file with holes: what is filled.
-    parts: Option<Vec<Part>>,
+    pub(crate) parts: Option<Vec<Part>>,
     /// Major and minor number.
     pub(crate) device: (u32, u32),
     /// Extended attributes: name, value.
@@ -97,7 +98,7 @@ pub(crate) struct Archive<R> {
     pub(crate) is_terminated: bool,
 }
 
-impl<R: Read> Archive<R> {
+impl<R: BufRead> Archive<R> {
     pub(crate) fn new(reader: R) -> Self {
         Self { reader, left: 0, padding: 0, is_terminated: false }
     }
@@ -124,10 +125,10 @@ impl<R: Read> Archive<R> {
 
     /// Writes the current entry's content to a new file.
     pub(crate) fn write(&mut self, entry: &Entry, mut file: &File) -> io::Result<()> {
-        let Some(parts) = &entry.parts else { return io::copy(self, &mut file).map(drop) };
+        let Some(parts) = &entry.parts else { return bulk::copy(self, file) };
         for part in parts {
             file.seek(SeekFrom::Start(part.offset))?;
-            io::copy(&mut self.by_ref().take(part.length), &mut file)?;
+            bulk::copy(self.by_ref().take(part.length), file)?;
         }
         file.set_len(entry.size)
     }
@@ -246,26 +247,40 @@ impl<R: Read> Archive<R> {
     fn skip(&mut self) -> Result<(), ArchiveError> {
         let rest = self.left + self.padding;
         (self.left, self.padding) = (0, 0);
-        let skipped =
-            io::copy(&mut (&mut self.reader).take(rest), &mut io::sink()).map_err(read)?;
-        if skipped == rest { Ok(()) } else { Err(ArchiveError::Truncated) }
+        let mut rest = (&mut self.reader).take(rest);
+        bulk::copy(&mut rest, io::sink()).map_err(read)?;
+        if rest.limit() == 0 { Ok(()) } else { Err(ArchiveError::Truncated) }
     }
 }
 
 /// The content of the current entry.
-impl<R: Read> Read for Archive<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.left).unwrap_or(usize::MAX).min(buffer.len());
-        if most == 0 {
-            return Ok(0);
+impl<R: BufRead> BufRead for Archive<R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        let left = usize::try_from(self.left).unwrap_or(usize::MAX);
+        if left == 0 {
+            return Ok(&[]);
         }
-        let length = self.reader.read(&mut buffer[..most])?;
-        if length == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+        match self.reader.fill_buf()? {
+            [] => Err(io::ErrorKind::UnexpectedEof.into()),
+            piece => Ok(&piece[..left.min(piece.len())]),
         }
-        self.left -= u64::try_from(length).expect("a buffer's length fits");
-        Ok(length)
     }
+
+    fn consume(&mut self, length: usize) {
+        self.reader.consume(length);
+        self.left -= length as u64;
+    }
+}
+
+impl<R: BufRead> Read for Archive<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        bulk::read(self, buffer)
+    }
+}
+
+/// Whether a block is the header of an entry, or the marker of an archive's end.
+pub(crate) fn begins_archive(block: &[u8]) -> bool {
+    matches!(Archive::new(block).header(), Ok(Some(_))) || block == [0; 512]
 }
 
 impl Notes {

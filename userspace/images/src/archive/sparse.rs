@@ -171,7 +171,8 @@ mod tests {
             assert!(
                 tar.arg("--directory").arg(dir.path()).arg("holes").status().unwrap().success()
             );
-            let mut archive = Archive::new(File::open(path("tar")).unwrap());
+            let mut archive =
+                Archive::new(std::io::BufReader::new(File::open(path("tar")).unwrap()));
             let entry = archive.next().unwrap().unwrap();
             assert_eq!((&*entry.path, entry.size), (&b"holes"[..], 10 << 20), "{form}");
             let copy = File::create(path("copy")).unwrap();

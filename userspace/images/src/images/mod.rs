@@ -11,22 +11,22 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_api::Reference;
-use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::config::{DESCRIPTION_MAX, ImageConfig, Platform};
 use crate::digest::Digest;
 use crate::error::ImageError;
-use crate::load::{self, Loaded};
 use crate::names;
 use crate::pull::{self, Progress, Pulled, Work, read_manifest};
 use crate::registry::{Login, Registries};
-use crate::store::{Known, Ready, Removed, Scratch, Store, now_s};
+use crate::store::{Known, Ready, Removed, Store, now_s};
 
 pub use self::unused::Pruned;
+pub use self::upload::Upload;
 
 mod unused;
+mod upload;
 
 /// How often a silent registry is asked, and how often if the image is here.
 const TRIES: (u32, u32) = (5, 1);
@@ -85,15 +85,6 @@ pub struct Pull {
     progress: watch::Receiver<Progress>,
     /// `None` where it could not begin.
     work: Option<AbortHandle>,
-}
-
-/// An archive on its way to [`load`](Self::load).
-#[derive(Debug)]
-pub struct Upload {
-    images: Images,
-    scratch: Scratch,
-    file: tokio::fs::File,
-    bytes: u64,
 }
 
 impl Images {
@@ -295,11 +286,8 @@ impl Images {
     ///
     /// # Errors
     /// The disk fails.
-    pub async fn upload(&self) -> Result<Upload, ImageError> {
-        let failed = |source| ImageError::Store { what: "store an archive", source };
-        let scratch = self.store()?.scratch().map_err(failed)?;
-        let file = tokio::fs::File::create(scratch.path().join("archive")).await.map_err(failed)?;
-        Ok(Upload { images: self.clone(), scratch, file, bytes: 0 })
+    pub fn upload(&self) -> Result<Upload, ImageError> {
+        Ok(Upload::begin(self.store()?, self.0.host.clone(), self.0.size_max))
     }
 
     /// All images, by name; those without one at last.
@@ -373,43 +361,6 @@ impl Drop for Pull {
         if let Some(work) = &self.work {
             work.abort();
         }
-    }
-}
-
-impl Upload {
-    /// Takes the next piece.
-    ///
-    /// # Errors
-    /// There is no room for it, or it is more than any image may have.
-    pub async fn write(&mut self, piece: &[u8]) -> Result<(), ImageError> {
-        let limit = self.images.0.size_max;
-        self.bytes += u64::try_from(piece.len()).expect("a length fits");
-        if self.bytes > limit {
-            return Err(crate::budget::TooLarge { limit }.into());
-        }
-        let written = self.file.write_all(piece).await;
-        written.map_err(|source| ImageError::Store { what: "store an archive", source })
-    }
-
-    /// Puts all images of the archive into the store.
-    ///
-    /// # Errors
-    /// It holds none, or one that cannot be used; those before it stay.
-    pub async fn load(mut self) -> Result<Vec<Loaded>, ImageError> {
-        let failed = |source| ImageError::Store { what: "load an archive", source };
-        self.file.flush().await.map_err(failed)?;
-        let Self { images, scratch, file, .. } = self;
-        drop(file);
-        let store = images.store()?;
-        let using = store.using().await;
-        let loading = tokio::task::spawn_blocking(move || {
-            let archive = std::fs::File::open(scratch.path().join("archive")).map_err(failed)?;
-            let loaded = load::load(&store, archive, &images.0.host, images.0.size_max);
-            drop((using, scratch));
-            store.sweep();
-            loaded
-        });
-        loading.await.map_err(|error| failed(error.into()))?
     }
 }
 

@@ -1,32 +1,29 @@
 //! Images out of an archive: what `docker save` writes, and OCI layouts.
 //!
-//! The archive is taken apart into a directory of ours first, since what describes its images may
-//! come last. Nothing is written by the names in it. An archive of `docker save` lists its images
+//! The archive is taken apart as it arrives (`files`), and what describes its images is read at the
+//! end, since it may come last. Nothing is written by the names in it. An archive of `docker save` lists its images
 //! in `manifest.json`, a layout in `index.json`; where both are there, the first one has the names.
 //!
 //! Source: OCI image-spec, `image-layout.md`; moby, `image/tarexport`.
 
-use std::collections::HashMap;
-use std::fs::{self, File};
-use std::io;
-use std::path::{Path, PathBuf};
+mod files;
+
+use std::io::BufRead;
 
 use serde::Deserialize;
 use shoal_api::Reference;
 
-use crate::archive::{Archive, Kind};
+use self::files::Files;
 use crate::budget::Budget;
 use crate::config::{Descriptor, Manifest, Platform};
 use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::names::{Meaning, Names};
 use crate::pull::{INDEXES_MAX, check, read_config, read_manifest};
-use crate::store::{Store, decompress};
+use crate::store::Store;
 
 /// Names of an image in an index, the best one first.
 const NAMES: [&str; 2] = ["io.containerd.image.name", "org.opencontainers.image.ref.name"];
-/// Links that lead to links end here.
-const LINKS_MAX: usize = 8;
 
 /// An image that was loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,16 +43,11 @@ struct Saved {
     layers: Vec<String>,
 }
 
-/// What was in the archive, by name.
-struct Files {
-    files: HashMap<String, PathBuf>,
-    links: HashMap<String, String>,
-}
-
 /// One image, and where its parts are.
 struct Found {
     config: Vec<u8>,
-    layers: Vec<PathBuf>,
+    /// By their names in the archive.
+    layers: Vec<String>,
     names: Vec<String>,
     manifest: Option<Digest>,
 }
@@ -63,21 +55,27 @@ struct Found {
 /// Puts all images of an archive into the store.
 pub(crate) fn load(
     store: &Store,
-    archive: File,
+    archive: impl BufRead,
     host: &Platform,
     size_max: u64,
 ) -> Result<Vec<Loaded>, ImageError> {
-    let scratch =
-        store.scratch().map_err(|source| ImageError::Store { what: "load an archive", source })?;
-    let files = Files::take(archive, scratch.path(), &Budget::new(size_max))?;
+    let mut files = Files::take(store, archive, size_max)?;
+    // Only now, because a client may take hours to send the archive.
+    let _using = store.blocking_using();
     let found = files.images(host)?;
     if found.is_empty() {
         return Err(ImageError::Load("it contains no image".into()));
     }
-    found.into_iter().map(|found| keep(store, found, host, size_max)).collect()
+    found.into_iter().map(|found| keep(store, &mut files, found, host, size_max)).collect()
 }
 
-fn keep(store: &Store, found: Found, host: &Platform, size_max: u64) -> Result<Loaded, ImageError> {
+fn keep(
+    store: &Store,
+    files: &mut Files,
+    found: Found,
+    host: &Platform,
+    size_max: u64,
+) -> Result<Loaded, ImageError> {
     let config = read_config(&found.config, host)?;
     if config.layers().len() != found.layers.len() {
         return Err(ImageError::Load("an image's configuration does not match its layers".into()));
@@ -89,8 +87,8 @@ fn keep(store: &Store, found: Found, host: &Platform, size_max: u64) -> Result<L
     let references = references.collect::<Result<Vec<_>, _>>()?;
     let failed = |source| ImageError::Store { what: "load an image", source };
     let budget = Budget::new(size_max);
-    for (layer, path) in config.layers().iter().zip(&found.layers) {
-        store.put_layer(layer, File::open(path).map_err(failed)?, &budget)?;
+    for (layer, name) in config.layers().iter().zip(&found.layers) {
+        files.put_layer(store, layer, name, &budget)?;
     }
     store.settle(config.layers()).map_err(failed)?;
     let image = store.put_config(&found.config).map_err(failed)?;
@@ -108,63 +106,6 @@ fn keep(store: &Store, found: Found, host: &Platform, size_max: u64) -> Result<L
 }
 
 impl Files {
-    /// Writes the files of an archive to numbers in `directory`.
-    fn take(archive: File, directory: &Path, budget: &Budget) -> Result<Self, ImageError> {
-        let load = |error: &dyn std::fmt::Display| ImageError::Load(error.to_string());
-        let reader = decompress(archive).map_err(|error| load(&error))?;
-        let mut archive = Archive::new(reader);
-        let mut taken = Self { files: HashMap::new(), links: HashMap::new() };
-        while let Some(entry) = archive.next().map_err(|error| load(&error))? {
-            budget.spend(crate::budget::ENTRY_BYTES.saturating_add(entry.size))?;
-            let name = plain(&String::from_utf8_lossy(&entry.path));
-            match entry.kind {
-                Kind::File => {
-                    let path = directory.join(taken.files.len().to_string());
-                    let written = File::create(&path).and_then(|file| archive.write(&entry, &file));
-                    written.map_err(|error| match error.kind() {
-                        io::ErrorKind::UnexpectedEof => load(&"it is truncated"),
-                        _ => ImageError::Store { what: "load an archive", source: error },
-                    })?;
-                    taken.files.insert(name, path);
-                }
-                // Layers that several images share are written once.
-                Kind::Symlink => {
-                    let above = Path::new(&name).parent().unwrap_or_else(|| Path::new(""));
-                    let link = above.join(&*String::from_utf8_lossy(&entry.link));
-                    taken.links.insert(name, plain(&link.to_string_lossy()));
-                }
-                Kind::HardLink => {
-                    let link = plain(&String::from_utf8_lossy(&entry.link));
-                    taken.links.insert(name, link);
-                }
-                _ => {}
-            }
-        }
-        Ok(taken)
-    }
-
-    fn find(&self, name: &str) -> Result<&Path, ImageError> {
-        let mut name = plain(name);
-        for _ in 0..LINKS_MAX {
-            match (self.files.get(&name), self.links.get(&name)) {
-                (Some(path), _) => return Ok(path),
-                (None, Some(link)) => name.clone_from(link),
-                (None, None) => break,
-            }
-        }
-        Err(ImageError::Load(format!("it has no file {name:?}")))
-    }
-
-    fn read(&self, name: &str) -> Result<Vec<u8>, ImageError> {
-        let failed = |source| ImageError::Store { what: "load an archive", source };
-        let path = self.find(name)?;
-        let length = fs::metadata(path).map_err(failed)?.len();
-        if length > crate::config::DESCRIPTION_MAX {
-            return Err(ImageError::Load(format!("{name} has {length} bytes")));
-        }
-        fs::read(path).map_err(failed)
-    }
-
     /// A blob of a layout that is small enough to be read, once it is what its digest says.
     fn blob(&self, what: &'static str, digest: &Digest) -> Result<Vec<u8>, ImageError> {
         let bytes = self.read(&blob_name(digest))?;
@@ -201,7 +142,7 @@ impl Files {
     }
 
     fn saved(&self, saved: Saved) -> Result<Found, ImageError> {
-        let layers = saved.layers.iter().map(|name| self.find(name).map(Path::to_owned));
+        let layers = saved.layers.iter().map(|name| self.find(name).map(str::to_owned));
         Ok(Found {
             config: self.read(&saved.config)?,
             layers: layers.collect::<Result<_, _>>()?,
@@ -238,7 +179,7 @@ impl Files {
         let config = self.blob("configuration", &config.digest)?;
         read_config(&config, host)?;
         let layers = manifest.layers.iter();
-        let layers = layers.map(|layer| self.find(&blob_name(&layer.digest)).map(Path::to_owned));
+        let layers = layers.map(|layer| self.find(&blob_name(&layer.digest)).map(str::to_owned));
         Ok(Found {
             config,
             layers: layers.collect::<Result<_, _>>()?,
@@ -250,19 +191,6 @@ impl Files {
 
 fn blob_name(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
-}
-
-/// A name without `.`, `..` and doubled slashes: it is only ever compared.
-fn plain(name: &str) -> String {
-    let mut parts = Vec::new();
-    for part in name.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    parts.join("/")
 }
 
 #[cfg(test)]

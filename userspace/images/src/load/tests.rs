@@ -1,19 +1,17 @@
 //! Archives of `docker save` and OCI layouts, whole and damaged.
 
-use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::{fs, io};
 
 use serde_json::json;
 use shoal_tests::images::{Layer, digest, saved, saved_for};
 use shoal_tests::needs_root;
 
 use super::*;
+use crate::archive::Archive;
 
 fn load_all(store: &Store, bytes: &[u8]) -> Result<Vec<Loaded>, String> {
-    let mut file = tempfile::tempfile().unwrap();
-    file.write_all(bytes).unwrap();
-    io::Seek::rewind(&mut file).unwrap();
-    load(store, file, &Platform::host(), 1 << 20).map_err(|error| error.to_string())
+    load(store, bytes, &Platform::host(), 1 << 20).map_err(|error| error.to_string())
 }
 
 /// A layout with one image below an index, as BuildKit writes it.
@@ -167,4 +165,30 @@ fn an_archive_that_is_none_or_damaged_is_refused_and_leaves_nothing() {
     let manifest = b"[{\"Config\":\"../../../etc/passwd\",\"Layers\":[]}]";
     let outside = Layer::default().file("manifest.json", manifest).bytes();
     check(&outside, "it has no file \"etc/passwd\"");
+}
+
+#[test]
+fn a_sweep_during_an_upload_removes_all_unused_layers_but_those_that_it_has_skipped() {
+    /// Sweeps when the whole archive has been read.
+    struct Sweep<'a>(&'a Store, [&'a Digest; 2]);
+
+    impl io::Read for Sweep<'_> {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            let Self(store, layers) = self;
+            assert!(store.forget(&store.names().into_keys().collect())?, "the sweep was put off");
+            assert_eq!(layers.map(|layer| store.has_layer(layer)), [true, false]);
+            Ok(0)
+        }
+    }
+
+    needs_root!();
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path().join("images")).unwrap();
+    let layers = ["again", "other"].map(|name| Layer::default().file(name, b"content").bytes());
+    let [again, other] = layers.each_ref().map(|layer| Digest::of(layer));
+    load_all(&store, &saved("old", &json!({}), &layers)).unwrap();
+    let archive = layout(&layers[0], "new:1");
+    let input = io::Read::chain(&*archive, io::BufReader::new(Sweep(&store, [&again, &other])));
+    assert_eq!(load(&store, input, &Platform::host(), 1 << 20).unwrap()[0].names, ["new:1"]);
+    assert!(store.has_layer(&again) && !store.has_layer(&other));
 }

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::RwLock;
@@ -30,5 +30,7 @@ pub(crate) struct Store {
     pub(super) layers: Mutex<HashMap<Digest, Vec<Digest>>>,
     /// Held for reading by whoever needs what has no name yet, for writing by the sweep.
     pub(super) using: Arc<RwLock<()>>,
+    /// Layers that an archive relies on while it is still arriving.
+    pub(super) pinned: Mutex<Vec<Weak<Digest>>>,
     pub(super) next: AtomicU64,
 }

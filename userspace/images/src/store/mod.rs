@@ -19,22 +19,24 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use tokio::sync::OwnedRwLockReadGuard;
+use shoal_api::bulk::PIECE_BYTES;
+use tokio::sync::{OwnedRwLockReadGuard, RwLockReadGuard};
 
 pub use self::known::{Known, Ready, Removed};
 use crate::archive::Archive;
 use crate::budget::Budget;
+use crate::bulk::Observed;
 use crate::config::ImageConfig;
-use crate::digest::{Digest, Hashing};
+use crate::digest::Digest;
 use crate::error::ImageError;
 use crate::names::Names;
 use crate::removal::remove_tree;
-use crate::tree;
+use crate::tree::{self, UnpackError};
 
 mod gc;
 mod implied;
@@ -43,6 +45,9 @@ mod layout;
 
 pub(crate) use self::layout::Store;
 use self::layout::{BLOBS, FILES, HELD, LAYERS, NAMES, NEW, SIZE};
+
+/// The length of the longest magic number of a compression format.
+const MAGIC_BYTES: u64 = 5;
 
 /// A directory below `new`, removed when dropped.
 #[derive(Debug)]
@@ -59,6 +64,21 @@ impl Drop for Scratch {
         if let Err(error) = remove_tree(&self.0) {
             tracing::warn!(path = %self.0.display(), %error, "failed to delete image files; retrying at the next start");
         }
+    }
+}
+
+/// A layer that has been unpacked, and is not in the store yet.
+#[derive(Debug)]
+pub(crate) struct Staged {
+    scratch: Scratch,
+    digest: Digest,
+    unpacked: tree::Unpacked,
+}
+
+impl Staged {
+    /// The size of its files.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.unpacked.bytes
     }
 }
 
@@ -81,7 +101,7 @@ impl Store {
         };
         let (using, next) = (Arc::default(), AtomicU64::new(0));
         let (names, layers) = (Mutex::new(names), Mutex::default());
-        let store = Self { dir, names, layers, using, next };
+        let store = Self { dir, names, layers, using, pinned: Mutex::default(), next };
         store.forget_broken();
         store.sweep();
         Ok(store)
@@ -90,6 +110,19 @@ impl Store {
     /// While this lives, nothing is swept away.
     pub(crate) async fn using(&self) -> OwnedRwLockReadGuard<()> {
         Arc::clone(&self.using).read_owned().await
+    }
+
+    /// The same on a thread that may block.
+    pub(crate) fn blocking_using(&self) -> RwLockReadGuard<'_, ()> {
+        self.using.blocking_read()
+    }
+
+    /// Keeps one layer from being swept away while the result lives. `None` if it is not here.
+    pub(crate) fn pin(&self, layer: Digest) -> Option<Arc<Digest>> {
+        let _using = self.blocking_using();
+        let layer = self.has_layer(&layer).then(|| Arc::new(layer))?;
+        self.pinned.lock().push(Arc::downgrade(&layer));
+        Some(layer)
     }
 
     /// A new directory to write in.
@@ -167,14 +200,40 @@ impl Store {
         if self.has_layer(layer) {
             return Ok(());
         }
+        let archive = decompress(BufReader::with_capacity(PIECE_BYTES, archive));
+        let archive =
+            archive.map_err(|source| ImageError::Store { what: "unpack a layer", source });
+        let staged = self.stage_layer(archive?, budget)?;
+        self.keep_layer(layer, staged)
+    }
+
+    /// Unpacks an uncompressed archive whose digest need not be known yet. The inner error is the
+    /// archive's own.
+    pub(crate) fn stage_layer(
+        &self,
+        archive: impl BufRead,
+        budget: &Budget,
+    ) -> Result<Result<Staged, UnpackError>, ImageError> {
         let failed = |source| ImageError::Store { what: "unpack a layer", source };
         let scratch = self.scratch().map_err(failed)?;
         let files = scratch.path().join(FILES);
         fs::DirBuilder::new().mode(0o755).create(&files).map_err(failed)?;
+        let mut hasher = Digest::hasher();
+        let mut archive = Archive::new(Observed(archive, |bytes: &[u8]| hasher.update(bytes)));
+        let unpacked = tree::unpack(&mut archive, &files, budget)
+            .and_then(|unpacked| Ok(archive.finish().map(|_| unpacked)?));
+        Ok(unpacked.map(|unpacked| Staged { scratch, digest: Digest::finish(hasher), unpacked }))
+    }
+
+    /// Moves a staged layer into the store, if it is the one that is expected.
+    pub(crate) fn keep_layer(
+        &self,
+        layer: &Digest,
+        staged: Result<Staged, UnpackError>,
+    ) -> Result<(), ImageError> {
+        let failed = |source| ImageError::Store { what: "unpack a layer", source };
         let wrong = |source| ImageError::Layer { layer: layer.clone(), source };
-        let mut archive = Archive::new(Hashing::new(decompress(archive).map_err(failed)?));
-        let unpacked = tree::unpack(&mut archive, &files, budget).map_err(wrong)?;
-        let found = archive.finish().map_err(|error| wrong(error.into()))?.finish();
+        let Staged { scratch, digest: found, unpacked } = staged.map_err(wrong)?;
         if found != *layer {
             return Err(ImageError::Digest { what: "layer", expected: layer.clone(), found });
         }
@@ -267,7 +326,10 @@ impl Store {
                 layers.insert(image.clone(), config.layers().to_vec());
             }
         }
-        let used_layers: HashSet<&str> = layers.values().flatten().map(Digest::hex).collect();
+        self.pinned.lock().retain(|layer| layer.strong_count() > 0);
+        let pinned = Vec::from_iter(self.pinned.lock().iter().filter_map(Weak::upgrade));
+        let used_layers = layers.values().flatten().chain(pinned.iter().map(|layer| &**layer));
+        let used_layers: HashSet<&str> = used_layers.map(Digest::hex).collect();
         for path in self.unlisted(LAYERS, &used_layers)? {
             // Away from its name first: half of it would be taken for whole.
             let old = Scratch(self.new_path());
@@ -322,13 +384,18 @@ impl Store {
 ///
 /// # Errors
 /// It is packed otherwise, as an archive that somebody made smaller for a mail.
-pub(crate) fn decompress<'a>(file: impl Read + Send + 'a) -> io::Result<Box<dyn Read + Send + 'a>> {
-    let mut reader = BufReader::with_capacity(64 << 10, file);
-    Ok(match reader.fill_buf()? {
-        [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(reader)),
+pub(crate) fn decompress<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn BufRead + 'a>> {
+    // A pipe may deliver less than the magic number at first.
+    let mut magic = Vec::new();
+    input.by_ref().take(MAGIC_BYTES).read_to_end(&mut magic)?;
+    let reader = io::Cursor::new(magic.clone()).chain(input);
+    let buffered =
+        |decoder: Box<dyn Read + 'a>| Box::new(BufReader::with_capacity(PIECE_BYTES, decoder));
+    Ok(match magic[..] {
+        [0x1f, 0x8b, ..] => buffered(Box::new(flate2::bufread::MultiGzDecoder::new(reader))),
         // The second is a note before the first frame.
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            Box::new(zstd::stream::read::Decoder::with_buffer(reader)?)
+            buffered(Box::new(zstd::stream::read::Decoder::with_buffer(reader)?))
         }
         [0xfd, b'7', b'z', b'X', b'Z', ..] => return Err(packed("xz")),
         [b'B', b'Z', b'h', ..] => return Err(packed("bzip2")),

@@ -10,13 +10,14 @@
 //!
 //! Source: the kernel's `Documentation/filesystems/overlayfs.rst`; OCI image-spec, `layer.md`.
 
+pub(crate) mod update;
 pub(crate) mod volume;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::ffi::{CStr, CString};
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, BufRead};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 
@@ -26,6 +27,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use crate::archive::{Archive, ArchiveError, Entry, Kind};
+use crate::attributes::ATTRIBUTES;
 use crate::budget::{Budget, ENTRY_BYTES, TooLarge};
 use crate::inside::open_inside;
 use crate::removal::remove_tree_at;
@@ -40,9 +42,6 @@ const NOTES: &[u8] = b".wh..wh.";
 const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 /// Bytes of a path that the kernel takes.
 const PATH_MAX: usize = 4_096;
-/// Attributes that an image may bring; others would mean something to this host or to overlayfs.
-const ATTRIBUTES: [&str; 4] =
-    ["user.", "security.capability", "system.posix_acl_access", "system.posix_acl_default"];
 
 /// Why a layer cannot be unpacked.
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +109,7 @@ struct Place {
 }
 
 /// Writes all of an archive below `root`, an empty directory.
-pub(crate) fn unpack<R: Read>(
+pub(crate) fn unpack<R: BufRead>(
     archive: &mut Archive<R>,
     root: &Path,
     budget: &Budget,
@@ -154,7 +153,7 @@ impl<'a> Tree<'a> {
         self.budget.spend(entry.filled().saturating_add(notes))
     }
 
-    fn put<R: Read>(
+    fn put<R: BufRead>(
         &self,
         entry: &Entry,
         parts: &[&[u8]],
@@ -302,14 +301,22 @@ impl Place {
         own(&directory, entry)
     }
 
-    fn put_file<R: Read>(&self, entry: &Entry, content: &mut Archive<R>) -> io::Result<()> {
-        self.clear()?;
-        let flags =
-            OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = File::from(rustix::fs::openat(&self.directory, &self.name, flags, Mode::RUSR)?);
+    fn put_file<R: BufRead>(&self, entry: &Entry, content: &mut Archive<R>) -> io::Result<()> {
+        let file = self.create()?;
         content.write(entry, &file)?;
         own(&file, entry)?;
         Ok(rustix::fs::futimens(&file, &times(entry))?)
+    }
+
+    /// Creates an empty file in the place of whatever has the name.
+    fn create(&self) -> io::Result<File> {
+        let flags =
+            OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let create = || rustix::fs::openat(&self.directory, &self.name, flags, Mode::RUSR);
+        Ok(File::from(match create() {
+            Err(Errno::EXIST) => self.clear().map(|()| create())??,
+            created => created?,
+        }))
     }
 
     fn put_symlink(&self, entry: &Entry) -> io::Result<()> {

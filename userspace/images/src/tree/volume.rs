@@ -4,20 +4,19 @@
 //! directories than fit in memory.
 
 use std::ffi::OsStr;
-use std::io::{self, Read};
-use std::os::fd::AsRawFd as _;
+use std::io::{self, BufRead};
+use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use rustix::fs::{Timestamps, XattrFlags, fsetxattr, futimens, lsetxattr};
+use rustix::fs::{Timestamps, XattrFlags, fremovexattr, fsetxattr, futimens, lsetxattr};
 
-use super::{ATTRIBUTES, Tree, UnpackError, parts, shown, times};
-use crate::archive::{Archive, Kind};
+use super::{Tree, UnpackError, parts, shown, times};
+use crate::archive::{Archive, Entry, Kind};
+use crate::attributes::{self, ATTRIBUTE_MAX, keeps};
 use crate::budget::Budget;
 
 const DEFAULT_ACL: &str = "system.posix_acl_default";
-/// The kernel's limit for an attribute's value, and for the list of a file's attributes.
-pub(crate) const ATTRIBUTE_MAX: usize = 64 << 10;
 
 /// What a directory gets after its entries: they would change its time and inherit its ACL.
 struct Deferred {
@@ -27,49 +26,97 @@ struct Deferred {
     default_acl: Option<Vec<u8>>,
 }
 
-/// Whether a volume keeps an attribute. Those of overlayfs are data here, as with Docker in Docker.
-pub(crate) fn keeps(attribute: &str) -> bool {
-    ATTRIBUTES.iter().chain(&["trusted.overlay."]).any(|known| attribute.starts_with(known))
+/// Writes a volume's entries, which come depth first.
+pub(super) struct Files<'a> {
+    pub(super) tree: Tree<'a>,
+    /// The directories around the last entry.
+    ancestors: Vec<Deferred>,
 }
 
 /// Writes all of an archive below `root`, an empty directory. Returns the number of its entries.
-pub(crate) fn unpack<R: Read>(
+pub(crate) fn unpack<R: BufRead>(
     archive: &mut Archive<R>,
     root: &Path,
     budget: &Budget,
 ) -> Result<u64, UnpackError> {
-    let tree = Tree::new(root, budget, false)?;
-    let mut ancestors: Vec<Deferred> = Vec::new();
-    let mut entries = 0;
+    let (mut files, mut entries) = (Files::new(root, budget)?, 0);
     while let Some(mut entry) = archive.next()? {
         entries += 1;
-        tree.charge(&entry)?;
-        let attributes = std::mem::take(&mut entry.attributes);
-        let name = || shown(&entry.path);
-        let parts = parts(&entry.path).ok_or_else(|| UnpackError::Outside { name: name() })?;
-        let path = [&parts[..], &[b""]].concat().join(&b'/');
-        while let Some(left) = ancestors.pop_if(|it| path == it.path || !path.starts_with(&it.path))
-        {
-            left.apply(&tree)?;
+        files.tree.charge(&entry)?;
+        for (key, _) in &mut entry.attributes {
+            // GNU tar's escapes.
+            *key = key.replace("%3D", "=").replace("%25", "%");
         }
-        tree.put(&entry, &parts, archive)?;
+        files.put(entry, archive)?;
+    }
+    files.finish().map(|()| entries)
+}
+
+impl<'a> Files<'a> {
+    pub(super) fn new(root: &Path, budget: &'a Budget) -> Result<Self, UnpackError> {
+        Ok(Self { tree: Tree::new(root, budget, false)?, ancestors: Vec::new() })
+    }
+
+    /// Completes the directories that are not around a path, and returns the path's parts.
+    pub(super) fn go_to<'p>(&mut self, path: &'p [u8]) -> Result<Vec<&'p [u8]>, UnpackError> {
+        let parts = parts(path).ok_or_else(|| UnpackError::Outside { name: shown(path) })?;
+        let path = directory_path(&parts);
+        let is_left = |it: &mut Deferred| path == it.path || !path.starts_with(&it.path);
+        while let Some(left) = self.ancestors.pop_if(is_left) {
+            left.apply(&self.tree)?;
+        }
+        Ok(parts)
+    }
+
+    pub(super) fn put<R: BufRead>(
+        &mut self,
+        mut entry: Entry,
+        content: &mut Archive<R>,
+    ) -> Result<(), UnpackError> {
+        let attributes = std::mem::take(&mut entry.attributes);
+        let parts = self.go_to(&entry.path)?;
+        self.tree.put(&entry, &parts, content)?;
+        let default_acl = self.set_attributes(&parts, attributes)?;
+        if entry.kind == Kind::Directory {
+            let path = directory_path(&parts);
+            self.ancestors.push(Deferred { path, times: times(&entry), default_acl });
+        }
+        Ok(())
+    }
+
+    /// Sets all attributes but the default ACL, which it returns.
+    pub(super) fn set_attributes(
+        &self,
+        parts: &[&[u8]],
+        attributes: Vec<(String, Vec<u8>)>,
+    ) -> Result<Option<Vec<u8>>, UnpackError> {
         let mut default_acl = None;
         for (key, value) in attributes.into_iter().filter(|(key, _)| keeps(key)) {
             if key == DEFAULT_ACL && value.len() <= ATTRIBUTE_MAX {
                 default_acl = Some(value);
                 continue;
             }
-            set_attribute(&tree, &parts, &key, &value).map_err(|error| {
+            set_attribute(&self.tree, parts, &key, &value).map_err(|error| {
                 let source = io::Error::other(format!("attribute {key:?}: {error}"));
-                UnpackError::Write { name: name(), source }
+                UnpackError::Write { name: shown(&parts.join(&b'/')), source }
             })?;
         }
-        if entry.kind == Kind::Directory {
-            ancestors.push(Deferred { path, times: times(&entry), default_acl });
-        }
+        Ok(default_acl)
     }
-    ancestors.iter().rev().try_for_each(|directory| directory.apply(&tree))?;
-    Ok(entries)
+
+    pub(super) fn finish(self) -> Result<(), UnpackError> {
+        self.ancestors.iter().rev().try_for_each(|directory| directory.apply(&self.tree))
+    }
+}
+
+/// Empty, or with a final slash.
+fn directory_path(parts: &[&[u8]]) -> Vec<u8> {
+    [parts, &[b""]].concat().join(&b'/')
+}
+
+/// Removes the attributes that a volume keeps from an open file or directory.
+pub(super) fn remove_attributes(file: impl AsFd) -> io::Result<()> {
+    attributes::of_open(&file)?.iter().try_for_each(|(key, _)| Ok(fremovexattr(&file, key)?))
 }
 
 /// By name, because a FIFO or device must not be opened.
@@ -77,8 +124,6 @@ fn set_attribute(tree: &Tree<'_>, parts: &[&[u8]], key: &str, value: &[u8]) -> i
     let (name, above) = parts.split_last().map_or((&b"."[..], parts), |(it, rest)| (it, rest));
     let directory = tree.open(&above.join(&b'/'))?;
     let path = format!("/proc/self/fd/{}", directory.as_raw_fd());
-    // GNU tar's escapes.
-    let key = key.replace("%3D", "=").replace("%25", "%");
     Ok(lsetxattr(Path::new(&path).join(OsStr::from_bytes(name)), key, value, XattrFlags::empty())?)
 }
 

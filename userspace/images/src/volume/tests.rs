@@ -1,31 +1,43 @@
 //! Archives of real directories, against GNU tar.
 
 use std::process::Command;
+use std::sync::mpsc;
 
 use rustix::fs::{XattrFlags, setxattr};
 use tempfile::{TempDir, tempdir};
 
+use super::format::{BLOCK, Manifest};
 use super::*;
 
-const ROOM: u64 = 1 << 30;
+pub(super) const ROOM: u64 = 1 << 30;
 
-fn sh(dir: &TempDir, script: &str) -> Vec<u8> {
+pub(super) fn sh(dir: &TempDir, script: &str) -> Vec<u8> {
     let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     output.stdout
 }
 
-fn directory(script: &str) -> TempDir {
+pub(super) fn directory(script: &str) -> TempDir {
     let dir = tempdir().unwrap();
     sh(&dir, script);
     dir
 }
 
+/// All that is written to the sink.
+pub(super) fn collected(write: impl FnOnce(Sink) -> std::io::Result<()>) -> Vec<u8> {
+    let (sender, pieces) = mpsc::channel();
+    write(Box::new(move |piece| sender.send(piece).map_err(std::io::Error::other))).unwrap();
+    pieces.into_iter().collect::<Vec<_>>().concat()
+}
+
+fn export_with(dir: &TempDir, checksum: Checksum) -> Vec<u8> {
+    let (labels, survey) =
+        ([("tier".into(), "a\nb".into())].into(), Survey::of(dir.path()).unwrap());
+    collected(|sink| pack(dir.path(), labels, &survey, checksum, sink)?.finish())
+}
+
 fn export(dir: &TempDir) -> Vec<u8> {
-    let (mut archive, survey) = (Vec::new(), Survey::of(dir.path()).unwrap());
-    let labels = [("tier".into(), "a\nb".into())].into();
-    pack(dir.path(), labels, &survey, &mut archive).unwrap().finish().unwrap();
-    archive
+    export_with(dir, Checksum::Xxh3)
 }
 
 fn refusal(archive: &[u8], room_bytes: u64) -> ImportError {
@@ -80,12 +92,18 @@ fn every_kind_of_file_survives_also_through_gnu_tar() {
 #[test]
 fn a_truncated_or_altered_archive_is_refused() {
     let source = directory("echo ZZZ >a; echo b >b");
-    let mut archive = export(&source);
-    for length in (0..archive.len()).step_by(BLOCK / 2) {
-        assert!(matches!(refusal(&archive[..length], ROOM), ImportError::Archive(_)), "{length}");
+    for checksum in Checksum::ALL {
+        let mut archive = export_with(&source, checksum);
+        unpack(&*archive, tempdir().unwrap().path(), ROOM, false).unwrap();
+        for length in (0..archive.len()).step_by(BLOCK / 2) {
+            assert!(
+                matches!(refusal(&archive[..length], ROOM), ImportError::Archive(_)),
+                "{length}"
+            );
+        }
+        *archive.iter_mut().find(|byte| **byte == b'Z').unwrap() = b'Y';
+        assert!(matches!(refusal(&archive, ROOM), ImportError::Checksum));
     }
-    *archive.iter_mut().find(|byte| **byte == b'Z').unwrap() = b'Y';
-    assert!(matches!(refusal(&archive, ROOM), ImportError::Checksum));
     for cut in ["tar -c a b | head -c 1024", "tar -cz a b | head -c -4"] {
         assert!(matches!(refusal(&sh(&source, cut), ROOM), ImportError::Archive(_)), "{cut}");
     }
@@ -137,8 +155,9 @@ fn labels_that_a_runtime_acts_on_or_that_are_too_long_are_not_imported() {
     // An export of 0.3.0 has them all.
     let manifest = Manifest { labels: labels(&[&kept[..], &dropped].concat()), disk_bytes: 0 };
     let empty = tempdir().unwrap();
-    let mut archive = Vec::new();
-    pack::pack_with(empty.path(), &manifest, &mut archive).unwrap().finish().unwrap();
+    let archive = collected(|sink| {
+        pack::pack_with(empty.path(), &manifest, Checksum::Sha256, sink)?.finish()
+    });
     assert_eq!(unpack(&*archive, empty.path(), ROOM, false).unwrap(), labels(&kept));
 }
 
@@ -160,7 +179,10 @@ fn an_export_needs_no_memory_for_the_whole_path_of_each_name() {
     };
     let before = peak_kib();
     let survey = Survey::of(source.path()).unwrap();
-    pack(source.path(), Labels::new(), &survey, std::io::sink()).unwrap().finish().unwrap();
+    pack(source.path(), Labels::new(), &survey, Checksum::Xxh3, Box::new(|_| Ok(())))
+        .unwrap()
+        .finish()
+        .unwrap();
     // A path has almost 4 KiB.
     assert!(peak_kib() - before < 2 * FILES, "{} KiB", peak_kib() - before);
 }

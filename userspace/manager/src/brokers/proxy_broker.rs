@@ -118,11 +118,12 @@ mod tests {
     use super::*;
 
     fn says(text: &str) -> Pieces {
-        stream::iter([Ok(ProxyPiece { data: text.into(), ..ProxyPiece::default() })]).boxed()
+        stream::iter([Ok(ProxyPiece { data: text.to_owned().into(), ..ProxyPiece::default() })])
+            .boxed()
     }
 
     async fn heard(mut pieces: Pieces) -> String {
-        String::from_utf8(pieces.next().await.unwrap().unwrap().data).unwrap()
+        String::from_utf8(pieces.next().await.unwrap().unwrap().data.into()).unwrap()
     }
 
     #[tokio::test]

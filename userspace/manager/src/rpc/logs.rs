@@ -25,6 +25,7 @@ use super::to_leader::{BrokerRoute, broker_route};
 use super::{caller, quota, status};
 use crate::brokers::listeners::Wanted;
 use crate::brokers::log_broker::{self, Listening};
+use crate::consensus::links::dial;
 
 /// Between two looks at the store for new tasks: a busy cluster changes hundreds of times a second,
 /// and each look goes through the service's tasks.
@@ -49,7 +50,7 @@ impl Logs for LogsRpc {
         let reader = caller::manager(&self.0, &request).await?;
         let connection = caller::connection(&self.0, &request);
         let request = request.into_inner();
-        let lines = match broker_route(&self.0).await? {
+        let lines = match broker_route(&self.0, dial()).await? {
             BrokerRoute::Here => own_lines(&self.0, request),
             // The leader knows this manager by its certificate, and this manager the user.
             BrokerRoute::There(channel) => {

@@ -19,6 +19,7 @@ use super::shared::Shared;
 use super::to_leader::{BrokerRoute, broker_route};
 use super::{caller, quota, status};
 use crate::brokers::proxy_broker::Pieces;
+use crate::consensus::links::dial;
 
 /// Both services.
 #[derive(Clone)]
@@ -60,7 +61,7 @@ impl Proxy for ProxyRpc {
         let user = caller::manager(&self.0, &request).await?;
         let connection = caller::connection(&self.0, &request);
         let (first, pieces) = begun(pieces).await?;
-        let answer = match broker_route(&self.0).await? {
+        let answer = match broker_route(&self.0, dial().bulk()).await? {
             BrokerRoute::Here => self.0.proxy.open(&first.node_id, pieces).await?,
             // The leader knows this manager by its certificate, and this manager the user.
             BrokerRoute::There(channel) => {

@@ -15,6 +15,7 @@ use shoal_api::{
     Caller, ForwardRequest, NodeProgress, OverviewRequest, OverviewResponse, ReadIndexRequest,
     StatusRequest, Write, WriteResult,
 };
+use shoal_transport::Dial;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
@@ -64,14 +65,14 @@ pub enum BrokerRoute {
 ///
 /// # Errors
 /// There is none.
-pub async fn broker_route(shared: &Shared) -> Result<BrokerRoute, Status> {
+pub async fn broker_route(shared: &Shared, dial: Dial) -> Result<BrokerRoute, Status> {
     let deadline = Instant::now() + FIND_LEADER_TIMEOUT.max(shared.timing.current().read);
     loop {
         if shared.mailbox.is_open() {
             return Ok(BrokerRoute::Here);
         }
         if let Some((_, addr)) = leader(shared).filter(|(id, _)| *id != shared.raft_id)
-            && let Ok(channel) = network::connect(&shared.credentials, &addr).await
+            && let Ok(channel) = shoal_transport::connect(&shared.credentials, &addr, &dial).await
         {
             return Ok(BrokerRoute::There(channel));
         }

@@ -177,7 +177,7 @@ async fn objects_are_found_by_what_users_call_them() {
     host.create("web-b").await.unwrap();
     let find = async |kind: Kind, words: &[&str]| {
         let words = words.iter().map(|&word| word.to_owned()).collect();
-        let request = FindRequest { kind: kind.into(), words };
+        let request = FindRequest { kind: kind.into(), words, suggest: false };
         let found = host.control().find(request).await.unwrap().into_inner().objects;
         found.iter().map(|object| object.id().to_owned()).collect::<Vec<_>>()
     };
@@ -192,7 +192,13 @@ async fn objects_are_found_by_what_users_call_them() {
     let task = &tasks.tasks[0];
     let name = format!("{}.{}", task.name(), task.id);
     assert_eq!(find(Kind::Task, &[&name]).await, std::slice::from_ref(&task.id));
-    let request = FindRequest { kind: 99, words: Vec::new() };
+    assert_eq!(find(Kind::Task, &[&task.name()]).await, std::slice::from_ref(&task.id));
+    assert_eq!(find(Kind::Task, &[&format!("web.{}", &task.id[..1])]).await, [""; 0]);
+    let request =
+        FindRequest { kind: Kind::Service.into(), words: vec!["wbe-a".into()], suggest: true };
+    let suggested = host.control().find(request).await.unwrap().into_inner().objects;
+    assert_eq!(Vec::from_iter(suggested.iter().map(Object::id)), one);
+    let request = FindRequest { kind: 99, ..FindRequest::default() };
     let refused = host.control().find(request).await.unwrap_err();
     assert_eq!(refused.message(), "unknown object kind: 99");
 }

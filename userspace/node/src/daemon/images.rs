@@ -158,9 +158,9 @@ impl Service for Images {
         request: Request<Streaming<LoadImagesPiece>>,
     ) -> Result<Response<LoadImagesResponse>, Status> {
         let mut pieces = request.into_inner();
-        let mut upload = self.0.upload().await.map_err(|it| refusal(&it))?;
+        let mut upload = self.0.upload().map_err(|it| refusal(&it))?;
         while let Some(piece) = pieces.message().await? {
-            upload.write(&piece.data).await.map_err(|it| refusal(&it))?;
+            upload = upload.write(piece.data).await.map_err(|it| refusal(&it))?;
         }
         let loaded = upload.load().await.map_err(|it| refusal(&it))?;
         let shown =

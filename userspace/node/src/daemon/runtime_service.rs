@@ -6,8 +6,9 @@ use shoal_api::runtime_server::Runtime;
 use shoal_api::{
     CheckTasksRequest, CheckTasksResponse, CreateVolumeRequest, CreateVolumeResponse,
     ExportVolumeRequest, ImportVolumeRequest, ImportVolumeResponse, ListSocketsRequest,
-    ListSocketsResponse, ListVolumesRequest, ListVolumesResponse, RemoveVolumeRequest,
-    RemoveVolumeResponse, VolumePiece,
+    ListSocketsResponse, ListVolumesRequest, ListVolumesResponse, ReceiveVolumeRequest,
+    ReceiveVolumeResponse, RemoveVolumeRequest, RemoveVolumeResponse, SendVolumeRequest,
+    VolumePiece,
 };
 use shoal_runtime::host::{Runtimes, VolumeError};
 use tokio_stream::StreamExt as _;
@@ -83,6 +84,33 @@ impl Runtime for RuntimeService {
         let volume = first.volume.unwrap_or_default();
         self.0.import_volume(volume, first.replace, pieces).await.map_err(status)?;
         Ok(Response::new(ImportVolumeResponse {}))
+    }
+
+    type SendVolumeStream = BoxStream<VolumePiece>;
+
+    async fn send_volume(
+        &self,
+        request: Request<Streaming<SendVolumeRequest>>,
+    ) -> Result<Response<Self::SendVolumeStream>, Status> {
+        let mut requests = request.into_inner();
+        let volume = requests.message().await?.and_then(|first| first.volume).unwrap_or_default();
+        let pieces = self.0.send_volume(volume, Box::pin(requests.map_while(Result::ok))).await;
+        Ok(Response::new(Box::pin(pieces.map_err(status)?.map(Ok))))
+    }
+
+    type ReceiveVolumeStream = BoxStream<ReceiveVolumeResponse>;
+
+    async fn receive_volume(
+        &self,
+        request: Request<Streaming<ReceiveVolumeRequest>>,
+    ) -> Result<Response<Self::ReceiveVolumeStream>, Status> {
+        let mut requests = request.into_inner();
+        let first = requests.message().await?.unwrap_or_default();
+        let (volume, rest) = (first.volume.unwrap_or_default(), requests.map_while(Result::ok));
+        let rounds = self.0.receive_volume(volume, first.replace, Box::pin(rest)).await;
+        let respond =
+            |round: Result<(), _>| round.map(|()| ReceiveVolumeResponse {}).map_err(status);
+        Ok(Response::new(Box::pin(rounds.map_err(status)?.map(respond))))
     }
 
     async fn check_tasks(

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::getsockopt;
 use nix::sys::socket::sockopt::PeerPidfd;
+use shoal_api::bulk::FRAME_BYTES;
 use shoal_api::control_server::ControlServer;
 use shoal_api::images_server::ImagesServer;
 use shoal_api::local_server::LocalServer;
@@ -34,7 +35,7 @@ use super::runtime_service::RuntimeService;
 use super::user::shares_our_pids;
 
 /// Bytes of a caller's stream that are held until they are read.
-const STREAM_WINDOW: u32 = 256 << 10;
+const STREAM_WINDOW: u32 = 4 * FRAME_BYTES;
 
 /// Why a door does not open.
 #[derive(Debug, thiserror::Error)]
@@ -134,6 +135,7 @@ impl LocalSocket {
                     Server::builder()
                         .initial_stream_window_size(STREAM_WINDOW)
                         .initial_connection_window_size(i32::MAX.unsigned_abs())
+                        .max_frame_size(FRAME_BYTES)
                         .add_routes(services)
                         .serve_with_incoming(incoming)
                         .await

@@ -2,7 +2,9 @@
 //!
 //! It needs no agent, so it also serves while the node is locked or in no cluster.
 
+mod moving;
 mod pieces;
+mod place;
 mod runtimes;
 mod stamps;
 mod transfer;

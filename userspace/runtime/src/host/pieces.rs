@@ -1,56 +1,53 @@
-//! An archive's pieces as a reader and a writer, for blocking threads.
+//! Connects a stream of a volume's pieces with the blocking thread that writes or reads them.
 
-use std::io::{self, Cursor, ErrorKind, Read, Write};
+use std::io::ErrorKind;
+use std::time::Duration;
 
+use futures::stream::{self, BoxStream, Stream, StreamExt as _};
 use shoal_api::VolumePiece;
+use shoal_images::bulk::Feed;
+use shoal_images::volume::Sink;
 use tokio::sync::mpsc::{Receiver, Sender};
+use tokio::time::timeout;
 
-/// The most data in one piece.
-pub(super) const PIECE_BYTES: usize = 256 << 10;
+use crate::native::volumes::VolumeError;
 
-/// Sends each write as a piece.
-pub(super) struct Writer {
-    pub(super) pieces: Sender<VolumePiece>,
-    pub(super) total_bytes: u64,
+/// A sender that is busy with millions of files sends an empty piece this often.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+
+/// Sends what a blocking thread writes.
+pub(super) fn sink(pieces: Sender<VolumePiece>, total_bytes: u64) -> Sink {
+    Box::new(move |data| {
+        let piece = VolumePiece { data: data.into(), total_bytes, ..VolumePiece::default() };
+        Ok(pieces.blocking_send(piece).map_err(|_| ErrorKind::BrokenPipe)?)
+    })
 }
 
-/// Reads pieces up to the last one. Any other end is an error.
-pub(super) struct Reader {
-    pieces: Receiver<VolumePiece>,
-    current: Cursor<Vec<u8>>,
-    is_last: bool,
-}
-
-impl Write for Writer {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = bytes.len().min(PIECE_BYTES);
-        let (data, total_bytes) = (bytes[..length].to_vec(), self.total_bytes);
-        let piece = VolumePiece { data, total_bytes, ..VolumePiece::default() };
-        self.pieces.blocking_send(piece).map_err(|_| ErrorKind::BrokenPipe)?;
-        Ok(length)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+/// The piece that ends an archive or a round.
+pub(super) fn end(outcome: &Result<(), VolumeError>) -> VolumePiece {
+    match outcome {
+        Ok(()) => VolumePiece { last: true, ..VolumePiece::default() },
+        Err(error) => VolumePiece { error: error.to_string(), ..VolumePiece::default() },
     }
 }
 
-impl Reader {
-    pub(super) fn new(pieces: Receiver<VolumePiece>) -> Self {
-        Self { pieces, current: Cursor::default(), is_last: false }
-    }
+/// The pieces, and empty ones while there are none.
+pub(super) fn with_keepalive(pieces: Receiver<VolumePiece>) -> BoxStream<'static, VolumePiece> {
+    let next = |mut pieces: Receiver<VolumePiece>| async {
+        let next = timeout(KEEPALIVE, pieces.recv()).await;
+        Some((next.unwrap_or_else(|_| Some(VolumePiece::default()))?, pieces))
+    };
+    stream::unfold(pieces, next).boxed()
 }
 
-impl Read for Reader {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        loop {
-            let length = self.current.read(buffer)?;
-            if length > 0 || self.is_last || buffer.is_empty() {
-                return Ok(length);
-            }
-            let piece = self.pieces.blocking_recv().filter(|piece| piece.error.is_empty());
-            let piece = piece.ok_or(ErrorKind::UnexpectedEof)?;
-            (self.current, self.is_last) = (Cursor::new(piece.data), piece.last);
+/// Passes pieces on up to a last one. At any other end, the reader gets an error.
+pub(super) async fn feed(mut pieces: impl Stream<Item = VolumePiece> + Unpin, reader: Feed) {
+    while let Some(VolumePiece { data, last, error, .. }) = pieces.next().await
+        && error.is_empty()
+        && reader.send(data).await
+    {
+        if last {
+            return reader.end().await;
         }
     }
 }

@@ -8,6 +8,7 @@
 
 mod apparmor;
 mod cgroup;
+mod changes;
 mod check;
 mod client;
 mod devices;

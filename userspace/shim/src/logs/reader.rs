@@ -17,6 +17,10 @@ const BLOCK: usize = 64 << 10;
 /// Lines whose places are kept in memory while the last ones are looked for: 8 MiB of them. Whoever
 /// wants more of the last lines gets all.
 const TAIL_MAX: u64 = 1 << 20;
+/// Bytes at the end of a file in which its last lines are looked for first.
+const TAIL_WINDOW: u64 = 16 << 10;
+/// Lines without a time that one step of a bisection reads past.
+const TORN_LINES_MAX: usize = 8;
 
 /// A reader of one task's output.
 #[derive(Debug)]
@@ -40,6 +44,7 @@ impl Reader {
         let mut reader = Self { dir: dir.to_owned(), segment: None, since_ns, tail_until_ns: None };
         reader.segment = match tail.filter(|tail| *tail < TAIL_MAX) {
             Some(tail) => reader.find_tail(usize::try_from(tail).expect("less than 2^20"))?,
+            None if since_ns > 0 => find_since(dir, since_ns)?,
             None => oldest(dir)?,
         };
         Ok(reader)
@@ -91,12 +96,21 @@ impl Reader {
 
     /// Goes back, file by file, to where the last lines begin: at the end of the one before them.
     fn find_tail(&mut self, lines: usize) -> io::Result<Option<Segment>> {
-        // In the middle of a rotation no file grows.
-        let newest = (0..2).find_map(|age| Segment::open(&self.dir, age).transpose());
-        let Some(mut segment) = newest.transpose()? else { return Ok(None) };
+        let Some(mut segment) = newest(&self.dir)? else { return Ok(None) };
         let mut wanted = lines + 1;
         loop {
-            let ends = self.line_ends(&mut segment, wanted)?;
+            // The end as it is now: one that writes faster than it is read has no other.
+            let (length, mut window) = (segment.length()?, TAIL_WINDOW);
+            let (ends, last_ns) = loop {
+                let start = length.unwrap_or(0).saturating_sub(window);
+                segment = segment.at_line_from(start)?;
+                let (ends, last_ns) = self.line_ends(&mut segment, length, wanted)?;
+                if ends.len() == wanted || start == 0 {
+                    break (ends, last_ns);
+                }
+                window *= 4;
+            };
+            self.tail_until_ns = self.tail_until_ns.or(last_ns);
             wanted -= ends.len();
             if wanted == 0 {
                 return segment.at(ends[0]).map(Some);
@@ -108,34 +122,70 @@ impl Reader {
         }
     }
 
-    /// Where the last lines of a file end, so many at most.
-    fn line_ends(&mut self, segment: &mut Segment, wanted: usize) -> io::Result<VecDeque<u64>> {
-        let (mut ends, mut last) = (VecDeque::new(), Vec::new());
+    /// Reads a file up to `length`. Returns where its last lines end, `wanted` of them at most, and
+    /// the time of its last record.
+    fn line_ends(
+        &self,
+        segment: &mut Segment,
+        length: Option<u64>,
+        wanted: usize,
+    ) -> io::Result<(VecDeque<u64>, Option<u64>)> {
+        let (mut ends, mut last) = (VecDeque::new(), None);
         let mut note = |end| {
             if ends.len() == wanted {
                 ends.pop_front();
             }
             ends.push_back(end);
         };
-        // The end as it is now: one that writes faster than it is read has no other.
-        let length = segment.length()?;
-        while segment.offset() < length {
+        while length.is_none_or(|length| segment.offset() < length) {
             let Some(line) = segment.line()? else { break };
-            line.clone_into(&mut last);
-            if !Record::is_partial(&last) {
+            let last = last.get_or_insert_default();
+            line.clone_into(last);
+            if !Record::is_partial(last) {
                 note(segment.offset());
             }
         }
-        if self.tail_until_ns.is_none() && segment.offset() > 0 {
-            let last = Record::read(&last);
-            self.tail_until_ns = Some(last.timestamp_ns);
-            // A line that is still being written counts.
-            if last.partial {
-                note(segment.offset());
-            }
+        let last = last.map(|line| Record::read(&line));
+        // A line that is still being written counts.
+        if self.tail_until_ns.is_none() && last.as_ref().is_some_and(|last| last.partial) {
+            note(segment.offset());
         }
-        Ok(ends)
+        Ok((ends, last.map(|last| last.timestamp_ns)))
     }
+}
+
+/// Finds a place shortly before the first record of a time, by bisection. The writer makes the
+/// times rise, also when the clock is set back.
+fn find_since(dir: &Path, since_ns: u64) -> io::Result<Option<Segment>> {
+    // A torn line has no time, and the next one stands in for it.
+    let is_earlier = |segment: &mut Segment| -> io::Result<bool> {
+        for _ in 0..TORN_LINES_MAX {
+            match segment.line()?.map(|line| Record::read(line).timestamp_ns) {
+                Some(0) => {}
+                next => return Ok(next.is_some_and(|time| time < since_ns)),
+            }
+        }
+        Ok(false)
+    };
+    let Some(mut segment) = newest(dir)? else { return Ok(None) };
+    while !is_earlier(&mut segment)? {
+        match older(dir, &segment)? {
+            Some(older) => segment = older,
+            None => return segment.at(0).map(Some),
+        }
+    }
+    let (mut earlier, mut later) = (0, segment.length()?.unwrap_or(0));
+    while later - earlier > BLOCK as u64 {
+        let middle = earlier.midpoint(later);
+        segment = segment.at_line_from(middle)?;
+        *(if is_earlier(&mut segment)? { &mut earlier } else { &mut later }) = middle;
+    }
+    segment.at_line_from(earlier).map(Some)
+}
+
+fn newest(dir: &Path) -> io::Result<Option<Segment>> {
+    // In the middle of a rotation no file grows.
+    (0..2).find_map(|age| Segment::open(dir, age).transpose()).transpose()
 }
 
 fn oldest(dir: &Path) -> io::Result<Option<Segment>> {
@@ -392,6 +442,49 @@ mod tests {
         let long = "x".repeat(RECORD_MAX + 10);
         log.write(&format!("plain text\n{long}\n"));
         log.check(None, 0, &["plain text", &long[..RECORD_MAX], &long[RECORD_MAX..]]);
+    }
+
+    #[test]
+    fn the_last_lines_and_those_since_a_time_are_found_without_reading_the_rest() {
+        const LINES: u64 = 100_000;
+        let log = Log::new();
+        // Every seventh line has two pieces, and every thousandth record is torn.
+        let line = |number: u64| match number {
+            _ if number.is_multiple_of(1_000) => format!("torn\n{number} o F {number:0100}\n"),
+            _ if number.is_multiple_of(7) => {
+                format!("{number} o P -\n{number} o F {number:0100}\n")
+            }
+            _ => format!("{number} o F {number:0100}\n"),
+        };
+        log.write(&String::from_iter((1..LINES / 2).map(line)));
+        log.rotate();
+        log.write(&String::from_iter((LINES / 2..LINES).map(line)));
+        let bytes_read = || {
+            let io = fs::read_to_string("/proc/thread-self/io").unwrap();
+            io.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
+        };
+        let read = |tail, since_ns| {
+            let (before, mut records) = (bytes_read(), Vec::new());
+            let mut reader = Reader::open(log.dir(), tail, since_ns).unwrap();
+            while let block @ [_, ..] = &reader.read().unwrap()[..] {
+                records.extend_from_slice(block);
+            }
+            (records, bytes_read() - before)
+        };
+        let (all, _) = read(None, 0);
+        for lines in [1, 10, 500, 3_000, 60_000] {
+            let ends = all.iter().enumerate().filter(|(_, record)| !record.partial);
+            let (before_first, _) = ends.rev().nth(lines).unwrap();
+            let (records, bytes) = read(Some(lines as u64), 0);
+            assert!(records == all[before_first + 1..], "{lines} lines");
+            assert!(bytes < 100_000 + 1_000 * lines as u64, "{bytes} bytes for {lines} lines");
+        }
+        for since_ns in [1, 7_000, LINES / 2 - 1, LINES / 2, 77_777, LINES - 1, LINES] {
+            let (records, bytes) = read(None, since_ns);
+            let expected = all.iter().filter(|record| record.timestamp_ns >= since_ns);
+            assert!(records.iter().eq(expected), "since {since_ns}");
+            assert!(bytes < 1_000_000 + 125 * (LINES - since_ns), "{bytes} bytes since {since_ns}");
+        }
     }
 
     #[test]

@@ -90,11 +90,21 @@ impl Segment {
         self.offset
     }
 
-    /// An offset that the text does not pass as it is now.
-    pub(super) fn length(&self) -> io::Result<u64> {
+    /// The same file, to be read from the first line that begins at or after an offset. If there is
+    /// none, it is read from its end.
+    pub(super) fn at_line_from(self, offset: u64) -> io::Result<Self> {
+        let Some(before) = offset.checked_sub(1) else { return self.at(0) };
+        let mut segment = self.at(before)?;
+        let skipped = segment.input.skip_until(b'\n')? as u64;
+        segment.at(before + skipped)
+    }
+
+    /// The length of the text as it is now; `None` if the file is compressed, and can only be read
+    /// from its start.
+    pub(super) fn length(&self) -> io::Result<Option<u64>> {
         match self.input.get_ref() {
-            Input::Plain(file) => Ok(file.metadata()?.len()),
-            Input::Compressed(_) => Ok(u64::MAX),
+            Input::Plain(file) => Ok(Some(file.metadata()?.len())),
+            Input::Compressed(_) => Ok(None),
         }
     }
 

@@ -33,8 +33,7 @@ pub async fn plan(
     load: Load,
     args: &Args,
 ) -> Result<Run> {
-    let services = client.services().await?;
-    let service = resolve(word, &services)?;
+    let service: &Service = &client.resolve(word).await?;
     let name = service.name();
     let mut tasks = client.tasks_of(&[&service.id], &[]).await?;
     tasks.retain(|it| it.state() == TaskState::Running && it.desired_state() == TaskState::Running);

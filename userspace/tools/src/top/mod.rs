@@ -54,7 +54,7 @@ fn sort_key(word: &str) -> Result<SortKey, String> {
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let mut scope = Scope::default();
     if let Some(word) = &args.service {
-        let service = resolve(word, &client.services().await?)?.clone();
+        let service: shoal_api::Service = client.resolve(word).await?;
         scope.service = Some((service.name().to_owned(), service.id));
     }
     if let Some(word) = &args.node {

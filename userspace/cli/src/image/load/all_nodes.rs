@@ -4,7 +4,6 @@
 use std::io;
 
 use anyhow::{Result, bail, ensure};
-use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use shoal_api::escape::terminal;
@@ -70,7 +69,7 @@ pub async fn run(client: &Client, archive: Archive) -> Result<()> {
 async fn pass_on(mut archive: Archive, senders: Vec<mpsc::Sender<Chunk>>) -> Result<()> {
     loop {
         let piece = match archive.next().await {
-            Ok(Some(data)) => Bytes::from(data),
+            Ok(Some(data)) => data,
             Ok(None) => return Ok(()),
             Err(error) => {
                 // Nobody must take what came until now for the whole.

@@ -4,16 +4,15 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
+use shoal_api::bulk::PIECE_BYTES;
 use tokio::io::DuplexStream;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::task::JoinHandle;
 use tokio_util::io::SyncIoBridge;
 
 use crate::Usage;
-
-/// Bytes of one piece.
-pub(super) const PIECE: usize = 256 << 10;
 
 /// What is loaded, and how much of it was read.
 pub(super) struct Archive {
@@ -53,14 +52,13 @@ impl Archive {
     }
 
     /// The next piece; `None` behind the last one.
-    pub(super) async fn next(&mut self) -> anyhow::Result<Option<Vec<u8>>> {
+    pub(super) async fn next(&mut self) -> anyhow::Result<Option<Bytes>> {
         let read = || format!("read {}", self.name.display());
-        let mut data = vec![0; PIECE];
-        let length = self.reader.read(&mut data).await.with_context(read)?;
-        data.truncate(length);
+        let mut data = Vec::with_capacity(PIECE_BYTES);
+        let length = self.reader.read_buf(&mut data).await.with_context(read)?;
         self.bar.inc(length as u64);
         if length > 0 {
-            return Ok(Some(data));
+            return Ok(Some(data.into()));
         }
         self.bar.finish_and_clear();
         if let Some(packed) = self.packing.take() {
@@ -87,7 +85,7 @@ pub struct Args {
 
 /// A directory's files as an archive, which is written while it is read, and what came of that.
 pub(super) fn pack(directory: PathBuf) -> (DuplexStream, JoinHandle<io::Result<()>>) {
-    let (archive, end) = tokio::io::duplex(PIECE);
+    let (archive, end) = tokio::io::duplex(PIECE_BYTES);
     let packed = tokio::task::spawn_blocking(move || {
         let mut archive = tar::Builder::new(SyncIoBridge::new(end));
         archive.append_dir_all("", directory)?;

@@ -131,7 +131,7 @@ impl Attack {
         }
         match user {
             Some(user) if is_accepted => {
-                let piece = ProxyPiece { data: Vec::new(), ..user.await.unwrap() };
+                let piece = ProxyPiece { data: <_>::default(), ..user.await.unwrap() };
                 self.shown.lock().extend(piece.encode_to_vec());
             }
             Some(user) => user.abort(),
@@ -225,7 +225,7 @@ async fn a_compromised_worker_gets_and_changes_nothing_that_is_not_its_own() {
     assert!(!attack.send("ProxyBroker/Accept", |_| piece.encode_to_vec()).await);
     let mut broker = ProxyBrokerClient::new(attack.scene.victim.channel.clone());
     broker.accept(stream::iter([ProxyPiece { data: "mine".into(), ..piece }])).await.unwrap();
-    assert_eq!(user.await.unwrap().data, b"mine");
+    assert_eq!(user.await.unwrap().data, "mine");
 
     let Attack { mut scene, shown, .. } = attack;
     scene.victim.heartbeat(scene.host()).await;

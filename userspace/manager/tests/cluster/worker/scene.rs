@@ -107,7 +107,7 @@ impl Scene {
     pub async fn connect_to(&self, to: &Worker, command: &str) -> (String, JoinHandle<ProxyPiece>) {
         let mut broker = ProxyBrokerClient::new(to.channel.clone());
         let mut wanted = broker.listen(ListenToUsersRequest {}).await.unwrap().into_inner();
-        let (node_id, data) = (to.member.node_id.clone(), command.into());
+        let (node_id, data) = (to.member.node_id.clone(), command.to_owned().into());
         let first = ProxyPiece { node_id, data, ..ProxyPiece::default() };
         let mut proxy = ProxyClient::new(self.host().channel());
         let user = tokio::spawn(async move {

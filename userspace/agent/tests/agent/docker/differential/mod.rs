@@ -59,8 +59,8 @@ impl Runtimes {
         let (archive, file) = (saved(IMAGE, &config, &layers), host.lab.dir().join("compared.tar"));
         fs::write(&file, &archive).unwrap();
         host.docker(&["load", "--input", file.to_str().unwrap()]);
-        let mut upload = host.node.images.upload().await.unwrap();
-        upload.write(&archive).await.unwrap();
+        let upload = host.node.images.upload().unwrap();
+        let upload = upload.write(archive.clone().into()).await.unwrap();
         upload.load().await.unwrap();
         let _agent = host.agent_with(|config| config.runtime = Runtime::Native);
         Self { host, _agent, runs: 0 }
