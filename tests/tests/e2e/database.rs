@@ -1,8 +1,11 @@
 //! Debian's PostgreSQL keeps its rows, with default settings and no constraint.
 //!
-//! `SHOAL_FULL_LOAD=1` moves a database of 1 GB.
+//! `SHOAL_FULL_LOAD=1` moves a database of 1 GB at rest, and one of 2 GB under writes.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -149,8 +152,8 @@ fn postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move(
     assert_eq!(db.state(), before);
 
     let second = start_move();
-    let began = std::time::Instant::now();
-    let copied = cluster.wait("the copy", 300, || second.line_with("Copied and verified"));
+    let began = Instant::now();
+    let copied = cluster.wait("the copy", 300, || second.line_with("verified the copy"));
     println!("{copied} in {:?}", began.elapsed());
     cluster.must(second.line_with("Moved data"));
     assert_eq!(db.state(), (target.to_owned(), before.1.clone()));
@@ -159,6 +162,78 @@ fn postgres_keeps_its_rows_through_a_crash_loop_a_drain_and_an_interrupted_move(
         assert!(copies.contains(&copy), "{copies}");
     }
     assert_eq!(events("event=empty").lines().count(), 1, "only the very first start");
+}
+
+#[test]
+fn postgres_moves_under_writes_and_is_stopped_only_for_what_has_changed() {
+    needs_root!();
+    let cluster = Cluster::up_with("dm", 1, 2);
+    let lab = &cluster.lab;
+    cluster.shoal(&["node", "update", "--availability", "drain", "n1"]);
+    let db = cluster.must(Database::create(&cluster));
+    let tables =
+        "CREATE TABLE orders (id serial PRIMARY KEY, filler text); CREATE TABLE log (id int)";
+    cluster.wait("PostgreSQL to start", 60, || db.query(tables));
+    let batches = if std::env::var_os("SHOAL_FULL_LOAD").is_some() { 35 } else { 1 };
+    for _ in 0..batches {
+        let rows = "SELECT repeat(md5(random()::text), 32) FROM generate_series(1, 50000)";
+        cluster.must(db.query(&format!("INSERT INTO orders (filler) {rows}")));
+    }
+    // Otherwise the server itself rewrites the new table during the move.
+    cluster.must(db.query("VACUUM FREEZE").and_then(|_| db.query("CHECKPOINT")));
+    let home = db.state().0;
+    let target = if home == "n2" { "n3" } else { "n2" };
+
+    // Each transaction also rewrites rows all over the table.
+    let write = |number: usize| {
+        db.query(&format!(
+            "INSERT INTO log VALUES ({number}); UPDATE orders SET filler = reverse(filler) WHERE id \
+             = ANY (ARRAY(SELECT (random() * {batches} * 50000)::int FROM generate_series(1, 10)))"
+        ))
+    };
+    let is_over = AtomicBool::new(false);
+    let (acknowledged, moved) = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let numbers = (0..).take_while(|_| !is_over.load(Ordering::Relaxed));
+            Vec::from_iter(numbers.filter(|it| write(*it).is_ok()).map(|it| (it, Instant::now())))
+        });
+        let moved = lab.shoal_output("n1", &["volume", "move", "data", target]);
+        is_over.store(true, Ordering::Relaxed);
+        (writer.join().unwrap(), cluster.must(moved))
+    });
+    let said = String::from_utf8_lossy(&moved.stderr);
+    let downtime = acknowledged.array_windows().map(|[one, next]| next.1 - one.1).max();
+    println!("{said}{} writes, with a longest pause of {downtime:?}", acknowledged.len());
+    assert!(moved.status.success(), "{said}");
+    let check_rows = || {
+        let (host, checksum) = db.state();
+        assert!(checksum.starts_with(&format!("{}|", batches * 50_000)), "{checksum}");
+        let stored = cluster.must(db.query("SELECT id FROM log"));
+        let stored = BTreeSet::from_iter(stored.lines().map(|id| id.parse::<usize>().unwrap()));
+        assert!(acknowledged.iter().all(|(number, _)| stored.contains(number)), "rows are lost");
+        host
+    };
+    assert_eq!(check_rows(), target);
+    let bytes_after = |words: &str| {
+        let size = said.split_once(words).unwrap().1.split_whitespace().next().unwrap();
+        let (number, unit) = size.split_at(size.find(char::is_alphabetic).unwrap());
+        let thousands = ["B", "kB", "MB", "GB"].into_iter().zip(0..).find(|it| it.0 == unit);
+        number.parse::<f64>().unwrap() * 1e3_f64.powi(thousands.unwrap().1)
+    };
+    assert!(bytes_after("Copied the last ") < bytes_after("Copied ") / 2.0, "{said}");
+
+    // Whether the command dies before or after its commit, one whole copy is in use.
+    let mut back = lab.command("n1", &lab.binary().to_string_lossy());
+    let back = cluster
+        .must(lab.background("n1", back.args(["volume", "move", "--replace", "data", &home])));
+    cluster.wait("the task to be stopped", 300, || back.line_with("Stopping db.1"));
+    let stopped = db.task().map(|task| task.id).ok();
+    drop(back);
+    cluster.wait("the next task", 60, || {
+        ensure!(Some(db.task()?.id) != stopped);
+        Ok(())
+    });
+    check_rows();
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod bypass;
 mod causes;
 mod clouds;
 mod copy;
+mod costs;
 mod crowd;
 mod database;
 mod docker;
