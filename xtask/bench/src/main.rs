@@ -5,8 +5,8 @@
 //! which noise hardly changes, and of rates under load. `bench flows` sends small packets through
 //! one node, and `bench programs` times each program alone. `bench overlay` compares networks
 //! between tasks with what the kernel has for them, and `bench names` asks a task's name server.
-//! `bench start` starts services beside a stock Docker Swarm, and `bench commands` compares the two
-//! under Docker's own command. `bench raft` measures the managers' writes, and a backup and
+//! `bench start` starts services beside a stock Docker Swarm, and `bench commands` compares what
+//! their commands cost. `bench raft` measures the managers' writes, and a backup and
 //! restore; `bench scale` what size costs the leader. `bench failover` cuts off the host that has a
 //! floating IP, and `bench encryption` compares Shoal with plain routing inside WireGuard.
 //! `bench swarm` counts the instructions of exchanges, beside Docker Swarm's own mesh.
@@ -66,7 +66,7 @@ struct Args {
 enum What {
     /// The daemons of two binaries under the same work: Raft writes, tasks, the API and DNS.
     Builds(builds::Args),
-    /// Docker's own command with Shoal, beside a stock Docker Swarm.
+    /// Commands that move data or list objects, beside a stock Docker Swarm or the plain tool.
     Commands(commands::Args),
     /// Requests inside wireguard-go: Shoal with --encrypt all, beside plain routing.
     Encryption(encryption::Args),
