@@ -63,6 +63,7 @@ soon all_exist
 for command in 'service logs one' 'service ps one' 'service inspect one' 'task logs one.1' 'task inspect one.1'; do
     at_most 100000 daemon wchar shoal $command
 done
+prints hello shoal task logs "$(shoal service logs one | cut -d@ -f1)"
 fails '(did you mean other?)' shoal service ps othre
 fails '(did you mean one.1?)' shoal task inspect one.2
 "#,
@@ -109,6 +110,28 @@ sum=$(md5sum <layer.tar)
 yes | prints y shoal task exec -i app.1 head -n 1
 client syscr shoal task exec -i app.1 sh -c 'dd of=/dev/null bs=1M' <layer.tar 3>reads
 (($(<reads) < 1000))
+"#,
+    );
+}
+
+#[test]
+fn exec_delivers_all_input_or_fails_on_this_node_and_on_another() {
+    needs_root!();
+    check(
+        &Cluster::up_with("cx", 1, 1),
+        r#"
+nonblocking() { perl -MFcntl -e 'fcntl($_, F_SETFL, O_NONBLOCK) for STDIN, STDOUT; exec @ARGV' "$@"; }
+for node in n1 n2; do
+    serve on-$node --constraint node.hostname==$node $IMAGE sleep 1d
+    task=on-$node.1
+    [[ $(seq 300000 | nonblocking shoal task exec -i $task cat | dd bs=100 status=none | tail -n 1) == 300000 ]]
+    fails 'Is a directory' shoal task exec -i $task sh -c 'cat && touch /tmp/whole' </
+    fails '' shoal task exec $task ls /tmp/whole
+    for _ in 1 2 3 4 5; do
+        status=0; yes | docker exec -i $task sh -c 'head -n 1; exit 7' || status=$?
+        ((status == 7))
+    done
+done
 "#,
     );
 }

@@ -8,7 +8,7 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};
-use std::io::{self, BufRead as _, BufWriter, ErrorKind, Read, Write};
+use std::io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::Path;
@@ -18,10 +18,13 @@ use nix::sched::CloneFlags;
 use nix::sys::statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, statfs};
 use nix::unistd::{AccessFlags, access};
 use serde_json::{Value, json};
+use shoal_api::bulk::PIECE_BYTES;
 use tar::{Archive, Builder, Header};
 
+use super::blocking::Blocking;
 use super::error::{ShimError, step};
 use super::protocol::Config;
+use super::relay::widen;
 use super::user::{self, Identity};
 use super::{exec, sys};
 
@@ -31,6 +34,8 @@ const CAPABILITIES: u64 = 0b1_1011;
 pub(super) fn run(args: impl Iterator<Item = OsString>) -> Result<i32, ShimError> {
     let [dir, verb, path] = &Vec::from_iter(args)[..] else { return Err(ShimError::Usage) };
     let config = exec::read_config(dir.as_ref())?;
+    widen(io::stdin());
+    widen(io::stdout());
     // What is written to a tmpfs counts against the task's memory limit.
     let cgroups = if verb.as_bytes().starts_with(b"write") { &config.cgroups[..] } else { &[] };
     exec::enter(&[("mnt", CloneFlags::CLONE_NEWNS)], cgroups)?;
@@ -87,7 +92,7 @@ fn status(path: &Path, name: &str) -> io::Result<Value> {
 
 /// The walker of `tar` fails on sockets, and corrupts the archive if a file changes its size.
 fn pack(path: &Path, name: &Path) -> io::Result<()> {
-    let mut archive = Builder::new(BufWriter::with_capacity(64 << 10, io::stdout().lock()));
+    let mut archive = Builder::new(BufWriter::with_capacity(PIECE_BYTES, Blocking(io::stdout())));
     if let Err(error) = walk(&mut archive, path, name) {
         // Dropping it would write the end marker, and the client would report success.
         std::mem::forget(archive);
@@ -146,7 +151,7 @@ fn unpack(directory: &Path, owner: Option<&Identity>) -> io::Result<()> {
         return Err(Errno::ENOTDIR.into());
     }
     access(directory, AccessFlags::W_OK)?;
-    let mut input = io::stdin().lock();
+    let mut input = BufReader::with_capacity(PIECE_BYTES, Blocking(io::stdin()));
     let input: Box<dyn Read> = match input.fill_buf()?.starts_with(&[0x1f, 0x8b]) {
         true => Box::new(flate2::bufread::MultiGzDecoder::new(input)),
         false => Box::new(input),

@@ -20,6 +20,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{Pid, chdir};
 use serde::{Deserialize, Serialize};
 
+pub use super::blocking::Blocking;
 use super::error::{ShimError, step};
 use super::protocol::{CONFIG, Config, Reply, Request, SOCKET, Stage};
 use super::relay::{self, Relay};

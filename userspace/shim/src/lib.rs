@@ -7,6 +7,7 @@
 //! over a socket (`protocol.rs`). A task cannot outlive its shim.
 
 mod attach;
+mod blocking;
 mod complaints;
 mod copy;
 mod devices;

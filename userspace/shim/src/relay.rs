@@ -10,7 +10,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl, open};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal, killpg};
+use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use nix::sys::stat::Mode;
@@ -20,6 +20,7 @@ use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, pipe2, setsid};
 use serde::{Deserialize, Serialize};
 use shoal_api::bulk::PIECE_BYTES;
 
+use super::blocking::Blocking;
 use super::relay_input::Input;
 use super::{sys, terminal};
 
@@ -166,13 +167,22 @@ pub(super) fn serve(relay: Relay, command: Pid) -> io::Result<i32> {
         for stream in (0..ready.output.len()).filter(|stream| ready.output[*stream]) {
             ends.pass_output(stream, &mut piece)?;
         }
-        ends.stdin.take_if(|input| ready.input && !input.advance());
+        match ends.stdin.as_mut().filter(|_| ready.input).map(Input::advance) {
+            Some(Ok(false)) => ends.stdin = None,
+            Some(Err(error)) => {
+                // Before its input is closed, or it would take a part for the whole.
+                let _ =
+                    killpg(command, Signal::SIGKILL).or_else(|_| kill(command, Signal::SIGKILL));
+                return Err(error);
+            }
+            Some(Ok(true)) | None => {}
+        }
     }
 }
 
 /// Makes a pipe hold a whole piece, so that its two processes take turns less often. Any other
 /// descriptor stays as it is.
-fn widen(end: impl AsFd) {
+pub(super) fn widen(end: impl AsFd) {
     let wanted = i32::try_from(PIECE_BYTES).expect("a piece is small");
     if fcntl(&end, FcntlArg::F_GETPIPE_SZ).is_ok_and(|size| size < wanted) {
         // At the user's limit of pipe buffers, the copy is only slower.
@@ -255,10 +265,9 @@ impl Ends {
         let Some(end) = &mut self.output[stream] else { return Ok(false) };
         match end.read(piece) {
             Ok(length @ 1..) if stream == 0 => {
-                let mut stdout = io::stdout().lock();
-                stdout.write_all(&piece[..length]).and_then(|()| stdout.flush())?;
+                Blocking(io::stdout()).write_all(&piece[..length])?;
             }
-            Ok(length @ 1..) => io::stderr().write_all(&piece[..length])?,
+            Ok(length @ 1..) => Blocking(io::stderr()).write_all(&piece[..length])?,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),
             // A terminal that nobody holds any more gives an error.
             Ok(_) | Err(_) => self.output[stream] = None,

@@ -4,7 +4,7 @@
 //! waits for the relay to take its output.
 
 use std::fs::File;
-use std::io::{self, Stdin};
+use std::io::{self, IsTerminal as _, Stdin};
 use std::os::fd::AsFd as _;
 
 use nix::errno::Errno;
@@ -22,6 +22,8 @@ pub(super) struct Input {
     /// It does not block.
     command: File,
     can_splice: bool,
+    /// Either end is one.
+    has_terminal: bool,
     /// What has been read and not written yet.
     pending: Vec<u8>,
     /// The command has had no room for the last piece.
@@ -31,11 +33,19 @@ pub(super) struct Input {
 impl Input {
     /// The kernel moves the pages into the pipe, without a copy.
     pub(super) fn to_pipe(command: File) -> Self {
-        Self { caller: io::stdin(), command, can_splice: true, pending: Vec::new(), is_full: false }
+        let (caller, has_terminal) = (io::stdin(), io::stdin().is_terminal());
+        Self {
+            caller,
+            has_terminal,
+            command,
+            can_splice: true,
+            pending: Vec::new(),
+            is_full: false,
+        }
     }
 
     pub(super) fn to_terminal(command: File) -> Self {
-        Self { can_splice: false, ..Self::to_pipe(command) }
+        Self { can_splice: false, has_terminal: true, ..Self::to_pipe(command) }
     }
 
     /// The event after which to [`advance`](Self::advance).
@@ -48,11 +58,11 @@ impl Input {
 
     /// Passes on what it can. Returns `false` when the caller's input has ended, or the command
     /// has closed its own.
-    pub(super) fn advance(&mut self) -> bool {
+    pub(super) fn advance(&mut self) -> io::Result<bool> {
         let was_full = std::mem::take(&mut self.is_full);
         let moved = match self.can_splice {
             // The caller may have nothing more, and a socket would block.
-            true if was_full => return true,
+            true if was_full => return Ok(true),
             true => {
                 let flags = SpliceFFlags::SPLICE_F_NONBLOCK;
                 splice(&self.caller, None, &self.command, None, PIECE_BYTES, flags)
@@ -60,12 +70,16 @@ impl Input {
             false => self.copy(),
         };
         match moved {
-            Ok(length) => return length > 0,
+            Ok(length) => return Ok(length > 0),
             Err(Errno::EAGAIN) => self.is_full = self.can_splice || !self.pending.is_empty(),
             Err(Errno::EINVAL) if self.can_splice => self.can_splice = false,
-            Err(_) => return false,
+            // `nohup` gives its command an input that cannot be read.
+            Err(Errno::EPIPE | Errno::EBADF) => return Ok(false),
+            // This is how a terminal ends.
+            Err(Errno::EIO) if self.has_terminal => return Ok(false),
+            Err(errno) => return Err(errno.into()),
         }
-        true
+        Ok(true)
     }
 
     fn copy(&mut self) -> nix::Result<usize> {

@@ -31,6 +31,8 @@ const MODULES: &[(&str, &[&str])] = &[
             "leader/users",
         ],
     ),
+    ("costs", RUNTIME),
+    ("costs", CLIENTS),
     ("crowd", &["ebpf/"]),
     ("database", &["mesh/control/", "volume"]),
     ("docker", &["runtime/src/docker", "engine-api/src/engine", "lab/engine"]),

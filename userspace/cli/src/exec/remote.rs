@@ -1,11 +1,12 @@
 //! A command in a task of another node, whose streams come through the managers.
 
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
 
 use anyhow::{Context as _, Result, anyhow};
 use hyper::Request;
 use hyper::header::{CONNECTION, CONTENT_TYPE, UPGRADE};
 use hyper_util::rt::TokioIo;
+use rustix::io::Errno;
 use rustix::termios::tcgetwinsize;
 use serde_json::json;
 use shoal_api::Task;
@@ -13,9 +14,10 @@ use shoal_api::bulk::PIECE_BYTES;
 use shoal_client::Client;
 use shoal_client::node::{NodeApi, body};
 use shoal_proxy::target::is_engine_id;
-use shoal_shim::exec::{Exec, Raw, Streams};
+use shoal_shim::exec::{Blocking, Exec, Raw, Streams};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
 
 /// Runs it to its end; gives its exit code.
 ///
@@ -61,7 +63,7 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
         };
         tokio::select! {
             passed = passing => passed?,
-            never = hear(stdin, hears) => match never {},
+            error = hear(stdin, hears) => return Err(error).context("cannot read standard input"),
             never = fit(again, id, terminal) => match never {},
         }
     }
@@ -71,11 +73,30 @@ pub async fn run(client: &Client, task: &Task, exec: &Exec) -> Result<i32> {
     code.context("lost the connection to the node before the command exited")
 }
 
-/// Passes on what the user says, and that it was all.
-async fn hear(stdin: bool, mut command: impl AsyncWrite + Unpin) -> std::convert::Infallible {
+/// Passes on what the user says, and that it was all. Returns only if that cannot be read: the
+/// command must then be killed, or it would take a part for the whole.
+async fn hear(stdin: bool, mut command: impl AsyncWrite + Unpin) -> io::Error {
     if stdin {
-        // A command that hears no more may still speak.
-        let _ = shoal_proxy::copy(tokio::io::stdin(), &mut command).await;
+        let (sender, mut pieces) = mpsc::channel(1);
+        // Not a thread of the runtime, whose end would wait for a silent pipe.
+        std::thread::spawn(move || {
+            let mut buffer = vec![0; PIECE_BYTES];
+            let mut read = || match Blocking(io::stdin()).read(&mut buffer) {
+                // `nohup` gives its command an input that cannot be read.
+                Err(error) if error.raw_os_error() == Some(Errno::BADF.raw_os_error()) => None,
+                Ok(0) => None,
+                length => Some(length.map(|length| buffer[..length].to_vec())),
+            };
+            while read().is_some_and(|piece| sender.blocking_send(piece).is_ok()) {}
+        });
+        while let Some(piece) = pieces.recv().await {
+            match piece {
+                Ok(piece) if command.write_all(&piece).await.is_ok() => {}
+                // A command that hears no more may still speak.
+                Ok(_) => break,
+                Err(error) => return error,
+            }
+        }
         let _ = command.shutdown().await;
     }
     std::future::pending().await
@@ -114,7 +135,7 @@ async fn pass_all(
     loop {
         match said.read(&mut piece).await.map_err(|_| lost())? {
             0 => return Ok(()),
-            length => write(&mut io::stdout(), &piece[..length])?,
+            length => Blocking(io::stdout()).write_all(&piece[..length])?,
         }
     }
 }
@@ -138,15 +159,10 @@ async fn pass_frames(
             let length = said.read(&mut piece[..end]).await.map_err(|_| lost())?;
             match (length, stream) {
                 (0, _) => return Err(lost()),
-                (_, 2) => write(&mut io::stderr(), &piece[..length])?,
-                _ => write(&mut io::stdout(), &piece[..length])?,
+                (_, 2) => Blocking(io::stderr()).write_all(&piece[..length])?,
+                _ => Blocking(io::stdout()).write_all(&piece[..length])?,
             }
             left -= length;
         }
     }
-}
-
-fn write(to: &mut impl Write, piece: &[u8]) -> io::Result<()> {
-    to.write_all(piece)?;
-    to.flush()
 }

@@ -11,8 +11,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use shoal_api::bulk::PIECE_BYTES;
 use shoal_api::escape;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, BufReader, BufWriter};
 use tokio::process::{Child, Command};
 use tokio_util::io::{ReaderStream, StreamReader};
 
@@ -58,12 +59,13 @@ async fn transfer(mut helper: Command, request: Request) -> io::Result<Response>
     helper.env_clear().kill_on_drop(true);
     let mut helper =
         helper.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    let (mut input, output) =
-        helper.stdin.take().zip(helper.stdout.take()).expect("they are pipes");
+    let (input, output) = helper.stdin.take().zip(helper.stdout.take()).expect("they are pipes");
     let (mut output, mut status) = (BufReader::new(output), String::new());
     output.read_line(&mut status).await?;
     if status.is_empty() || request.method() == Method::PUT {
         let body = request.into_body().into_data_stream().map_err(io::Error::other);
+        // The client sends each header of the archive as a chunk of its own.
+        let mut input = BufWriter::with_capacity(PIECE_BYTES, input);
         // The helper stops reading at the archive's end, or at an error that it reports.
         let _ = tokio::io::copy_buf(&mut StreamReader::new(body), &mut input).await;
         drop(input);
@@ -76,7 +78,7 @@ async fn transfer(mut helper: Command, request: Request) -> io::Result<Response>
     let end = stream::once(finished(helper))
         .inspect_err(|error| tracing::warn!(%error, "failed to copy files from a task"))
         .map_ok(|()| Bytes::new());
-    let archive = ReaderStream::with_capacity(output, 64 << 10).chain(end);
+    let archive = ReaderStream::with_capacity(output, PIECE_BYTES).chain(end);
     let mut response = (headers, Body::from_stream(archive)).into_response();
     response.extensions_mut().insert(IsStream);
     Ok(response)

@@ -6,6 +6,7 @@
 use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{FromRequest as _, Request};
@@ -21,6 +22,7 @@ use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split,
 };
 use tokio::process::{Child, Command};
+use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +40,8 @@ use crate::version::NEWEST;
 const KILLED: i32 = 137;
 /// Exit code of one that could not be started.
 const CANNOT_RUN: i32 = 126;
+/// How long a client may go on sending after its command has ended.
+const LINGER: Duration = Duration::from_secs(5);
 
 object! {
     /// What a client wants to run.
@@ -254,6 +258,10 @@ async fn serve(
     ended(status.unwrap_or(KILLED));
     if let Some(mut says) = says {
         let _ = says.shutdown().await;
+    }
+    if let Some(hears) = hears.filter(|_| !broke_off) {
+        // A socket that is closed with unread input resets its client, which then fails.
+        let _ = timeout(LINGER, shoal_proxy::copy(hears, tokio::io::sink())).await;
     }
 }
 
