@@ -3840,6 +3840,9 @@ pub struct FindRequest {
     /// For a word that means no service or task, adds the one with the most similar name.
     #[prost(bool, tag = "3")]
     pub suggest: bool,
+    /// Also selects the services whose name begins with a word.
+    #[prost(bool, tag = "4")]
+    pub name_prefixes: bool,
 }
 /// Without secrets, and without the data of configs.
 #[derive(Clone, PartialEq, ::prost::Message)]

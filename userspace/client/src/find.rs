@@ -9,13 +9,13 @@ use crate::client::Client;
 impl Client {
     /// All objects that one of the words can mean: by name, or by the start of their id.
     pub async fn meant<T: Named>(&self, words: Vec<String>) -> Result<Vec<T>> {
-        self.find(words, false).await
+        self.find(FindRequest { words, ..<_>::default() }).await
     }
 
     /// The objects that `resolve` needs for these words. For a word that means no service or task,
     /// they include the one that its error suggests.
     pub async fn candidates<T: Named>(&self, words: &[String]) -> Result<Vec<T>> {
-        self.find(words.to_vec(), true).await
+        self.find(FindRequest { words: words.to_vec(), suggest: true, ..<_>::default() }).await
     }
 
     /// The one object that a word means.
@@ -35,6 +35,11 @@ impl Client {
         Ok(services)
     }
 
+    /// The services whose id or name begins with one of the words, none of which is empty.
+    pub async fn services_beginning_with(&self, words: Vec<String>) -> Result<Vec<Service>> {
+        self.find(FindRequest { words, name_prefixes: true, ..<_>::default() }).await
+    }
+
     /// Like [`candidates`](Self::candidates), without the tasks that attach users' containers.
     pub async fn task_candidates(&self, words: &[String]) -> Result<Vec<Task>> {
         let mut tasks: Vec<Task> = self.candidates(words).await?;
@@ -42,11 +47,11 @@ impl Client {
         Ok(tasks)
     }
 
-    async fn find<T: Named>(&self, words: Vec<String>, suggest: bool) -> Result<Vec<T>> {
-        if words.is_empty() {
+    async fn find<T: Named>(&self, request: FindRequest) -> Result<Vec<T>> {
+        if request.words.is_empty() {
             return Ok(Vec::new());
         }
-        let request = FindRequest { kind: T::KIND.into(), words, suggest };
+        let request = FindRequest { kind: T::KIND.into(), ..request };
         let found = self.control().await?.find(request).await?.into_inner().objects;
         Ok(found.into_iter().filter_map(T::of).collect())
     }

@@ -93,7 +93,10 @@ pub fn position<T: Named>(word: &str, all: &[T]) -> Result<usize, ResolveError> 
         _ if object.name() == word => true,
         // A node states its own name, which therefore does not beat the prefix of another's id.
         Kind::Node => abbreviates_node(word, object.id()),
-        Kind::Task => word.rsplit_once('.') == Some((&object.name(), object.id())),
+        // `service logs` prints the name with the start of the id.
+        Kind::Task => word.rsplit_once('.').is_some_and(|(name, id)| {
+            !id.is_empty() && object.id().starts_with(id) && name == object.name()
+        }),
         _ => false,
     };
     let by_prefix = |object: &T| object.id().starts_with(word);

@@ -72,7 +72,7 @@ pub enum Verb {
     Export(archive::ExportArgs),
     /// Create or populate a volume from a tar archive.
     Import(archive::ImportArgs),
-    /// Move a volume and its tasks to another node: stop, copy, verify, start.
+    /// Move a volume and its tasks to another node. They stop only for the last changes.
     #[command(visible_alias = "mv")]
     Move(moving::Args),
     /// Let a volume's tasks start on another node, without its data. Nothing is deleted.

@@ -6,9 +6,9 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
-use futures::StreamExt as _;
-use http_body_util::BodyExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use serde_json::{Value, json};
+use shoal_api::bulk::PIECE_BYTES;
 use shoal_api::{
     GetImageRequest, Image, LayerStage, ListImagesRequest, LoadImagesPiece, LoadedImage,
     PullImageRequest, PullProgress, Reference, RemoveImageRequest, RemoveImageResponse,
@@ -16,17 +16,16 @@ use shoal_api::{
 use shoal_docker_model::Texts;
 use shoal_docker_model::filter::Filters;
 use shoal_docker_model::time;
+use tokio::io::AsyncReadExt as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::io::StreamReader;
 
 use crate::body::ok;
 use crate::daemon::Daemon;
 use crate::error::Error;
 use crate::request::{Login, Query, Word};
 use crate::stall::IsStream;
-
-/// Bytes of an archive that go on together.
-const PIECE: usize = 1 << 20;
 
 /// A full name as people write it.
 fn familiar(name: &str) -> String {
@@ -177,22 +176,21 @@ pub async fn pull(
 
 /// Takes in an archive of images.
 pub async fn load(State(daemon): State<Daemon>, request: Request) -> Result<Response, Error> {
-    let mut body = request.into_body();
-    let (pieces, sent) = mpsc::channel(1);
+    let body = request.into_body().into_data_stream().map_err(std::io::Error::other);
+    let (mut body, (pieces, sent)) = (StreamReader::new(body), mpsc::channel(1));
     let reading = async move {
-        while let Some(frame) = body.frame().await {
+        loop {
+            // The client's chunks are small, and each piece wakes the thread that unpacks it.
+            let mut data = Vec::with_capacity(PIECE_BYTES);
+            let read = (&mut body).take(PIECE_BYTES as u64).read_to_end(&mut data).await;
             // The call ends with this one's failure, so that a part is never taken for the whole.
-            let frame = frame
-                .map_err(|error| Error::bad(format!("cannot read the request body: {error}")))?;
-            let Ok(data) = frame.into_data() else { continue };
-            for data in data.chunks(PIECE).map(|piece| data.slice_ref(piece)) {
-                // The daemon says why it wants no more.
-                if pieces.send(LoadImagesPiece { data }).await.is_err() {
-                    return Ok(());
-                }
+            read.map_err(|error| Error::bad(format!("cannot read the request body: {error}")))?;
+            // The daemon says why it wants no more.
+            if data.is_empty() || pieces.send(LoadImagesPiece { data: data.into() }).await.is_err()
+            {
+                return Ok::<_, Error>(());
             }
         }
-        Ok::<_, Error>(())
     };
     let mut images = daemon.images().await?;
     let loading = async { Ok(images.load(ReceiverStream::new(sent)).await?.into_inner()) };

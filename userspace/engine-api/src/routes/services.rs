@@ -48,6 +48,14 @@ async fn list(
 ) -> Result<Response, Error> {
     let filters = Filters::read(query.get("filters"), &FILTERS)?;
     let counts = version >= STATUS && query.flag("status")?;
+    // This is how `docker service ps` looks its arguments up.
+    let words =
+        Vec::from_iter(filters.values("id").chain(filters.values("name")).map(str::to_owned));
+    if !counts && !words.is_empty() && !words.iter().any(String::is_empty) {
+        let mut services = daemon.services_beginning_with(words).await?;
+        services.retain(|service| filters.admits_service(service));
+        return Ok(ok(&Vec::from_iter(services.iter().map(|it| document::service(it, false)))));
+    }
     let (services, statuses) = daemon.services_with_status().await?;
     let both = services.iter().zip(&statuses);
     let shown =

@@ -1,8 +1,9 @@
 //! Images out of an archive: what `docker save` writes, and OCI layouts.
 //!
 //! The archive is taken apart as it arrives (`files`), and what describes its images is read at the
-//! end, since it may come last. Nothing is written by the names in it. An archive of `docker save` lists its images
-//! in `manifest.json`, a layout in `index.json`; where both are there, the first one has the names.
+//! end, since it may come last. Nothing is written by the names in it. An archive of `docker save`
+//! lists its images in `manifest.json`, a layout in `index.json`; where both are there, the first
+//! one has the names.
 //!
 //! Source: OCI image-spec, `image-layout.md`; moby, `image/tarexport`.
 

@@ -14,8 +14,8 @@ use crate::archive::{Archive, ArchiveError, Entry, Kind};
 use crate::budget::{Budget, ENTRY_BYTES, TooLarge};
 use crate::bulk;
 
-/// The room is measured again after so many bytes. Overwriting takes none, removing gives some back,
-/// and other programs write to the disk, too.
+/// The room is measured again after so many bytes. Overwriting takes none, removing gives some
+/// back, and other programs write to the disk, too.
 const ALLOWANCE_MAX: u64 = 64 << 20;
 
 /// Measures how many more bytes the disk may take.

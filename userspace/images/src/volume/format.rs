@@ -17,7 +17,7 @@ pub const LABELS_MAX_BYTES: usize = 4 << 10;
 /// A volume's labels.
 pub type Labels = BTreeMap<String, String>;
 
-/// The checksum at the end of an archive. It detects corruption, and proves nothing about the origin.
+/// The checksum at the end of an archive. It detects corruption, but not tampering.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checksum {
     /// XXH3 with 128 bits, which is as fast as memory.

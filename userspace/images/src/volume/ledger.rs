@@ -1,7 +1,7 @@
 //! The ledger of a move: what a round has found of each file, down to a hash of each block.
 //!
-//! Its lines are in the order of the walk, so the next round reads them alongside. It takes 0.2 % of
-//! the volume's size, and moves from memory to a temporary file when it grows large.
+//! Its lines are in the order of the walk, so the next round reads them alongside. It takes 0.2 %
+//! of the volume's size, and moves from memory to a temporary file when it grows large.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, Read, Write};

@@ -54,8 +54,8 @@ pub(super) struct Scanned {
 #[derive(Clone, Copy)]
 pub(super) struct Settled {
     before: Option<Duration>,
-    /// A direct write of a task may be under way during a read, and nothing waits for one. A version
-    /// then counts only when two rounds have read the file with it.
+    /// A direct write of a task may be under way during a read, and nothing waits for one. A
+    /// version then counts only when two rounds have read the file with it.
     has_other_writers: bool,
 }
 
@@ -328,7 +328,7 @@ impl Scan<'_> {
         self.new.block(block)
     }
 
-    /// The version of a regular file. Unlike the modification time, no task can set the change time.
+    /// The version of a regular file. A task cannot set the change time.
     fn version(&self, stat: &Statx) -> u64 {
         let (seconds, ns) = (stat.stx_ctime.tv_sec.cast_unsigned(), stat.stx_ctime.tv_nsec.into());
         let numbers = [stat.stx_ino, stat.stx_size, stat.stx_mode.into(), seconds, ns];

@@ -19,7 +19,7 @@ const CONTAINER_ID_BYTES: usize = 64;
 /// # Errors
 /// There are no objects of that kind.
 pub fn find(store: &Store, request: &FindRequest) -> Result<Vec<Object>, Status> {
-    let FindRequest { kind, words, suggest } = request;
+    let FindRequest { kind, words, suggest, name_prefixes } = request;
     let kind = Kind::try_from(*kind).map_err(|_unknown| status::unknown_kind(*kind))?;
     let means = |id: &str, name: &str| {
         let mut words = words.iter().filter(|word| !word.is_empty());
@@ -35,6 +35,11 @@ pub fn find(store: &Store, request: &FindRequest) -> Result<Vec<Object>, Status>
             let nodes = store.nodes().filter(|it| means(&it.id, it.hostname()));
             nodes.map(|node| Node::clone(node).into()).collect()
         }
+        Kind::Service if *name_prefixes => each_once(words, |word| {
+            let begins =
+                |it: &&Arc<Service>| it.id.starts_with(word) || it.name().starts_with(word);
+            store.services().filter(|it| !it.pending_delete).filter(begins).collect()
+        }),
         Kind::Service => each_once(words, |word| services(store, word, *suggest)),
         Kind::Task => each_once(words, |word| tasks(store, word, *suggest)),
         Kind::Network => {
@@ -87,7 +92,8 @@ fn tasks<'a>(store: &'a Store, word: &'a str, suggest: bool) -> Vec<&'a Arc<Task
     let id = word.rsplit('.').next().filter(|id| !id.is_empty());
     let by_id = id.into_iter().flat_map(|id| store.tasks_with_id_prefix(id));
     // The slot in `web.1` is no abbreviation of an id.
-    let mut found = Vec::from_iter(by_id.filter(|it| id == Some(word) || id == Some(&it.id)));
+    let is_meant = |task: &&Arc<Task>| word.rsplit_once('.').is_none_or(|it| it.0 == task.name());
+    let mut found = Vec::from_iter(by_id.filter(is_meant));
     if word.contains('.') {
         found.extend(tasks_named(store, word));
     } else if word.len() == CONTAINER_ID_BYTES {

@@ -177,7 +177,7 @@ async fn objects_are_found_by_what_users_call_them() {
     host.create("web-b").await.unwrap();
     let find = async |kind: Kind, words: &[&str]| {
         let words = words.iter().map(|&word| word.to_owned()).collect();
-        let request = FindRequest { kind: kind.into(), words, suggest: false };
+        let request = FindRequest { kind: kind.into(), words, ..FindRequest::default() };
         let found = host.control().find(request).await.unwrap().into_inner().objects;
         found.iter().map(|object| object.id().to_owned()).collect::<Vec<_>>()
     };
@@ -194,8 +194,14 @@ async fn objects_are_found_by_what_users_call_them() {
     assert_eq!(find(Kind::Task, &[&name]).await, std::slice::from_ref(&task.id));
     assert_eq!(find(Kind::Task, &[&task.name()]).await, std::slice::from_ref(&task.id));
     assert_eq!(find(Kind::Task, &[&format!("web.{}", &task.id[..1])]).await, [""; 0]);
-    let request =
-        FindRequest { kind: Kind::Service.into(), words: vec!["wbe-a".into()], suggest: true };
+    let of = |word: &str| FindRequest {
+        kind: Kind::Service.into(),
+        words: vec![word.into()],
+        ..<_>::default()
+    };
+    let request = FindRequest { name_prefixes: true, ..of("web") };
+    assert_eq!(host.control().find(request).await.unwrap().into_inner().objects.len(), 2);
+    let request = FindRequest { suggest: true, ..of("wbe-a") };
     let suggested = host.control().find(request).await.unwrap().into_inner().objects;
     assert_eq!(Vec::from_iter(suggested.iter().map(Object::id)), one);
     let request = FindRequest { kind: 99, ..FindRequest::default() };
