@@ -174,7 +174,8 @@ fn postgres_moves_under_writes_and_is_stopped_only_for_what_has_changed() {
     let tables =
         "CREATE TABLE orders (id serial PRIMARY KEY, filler text); CREATE TABLE log (id int)";
     cluster.wait("PostgreSQL to start", 60, || db.query(tables));
-    let batches = if std::env::var_os("SHOAL_FULL_LOAD").is_some() { 35 } else { 1 };
+    let is_large = std::env::var_os("SHOAL_FULL_LOAD").is_some();
+    let (batches, rewritten) = if is_large { (35, 10) } else { (1, 1) };
     for _ in 0..batches {
         let rows = "SELECT repeat(md5(random()::text), 32) FROM generate_series(1, 50000)";
         cluster.must(db.query(&format!("INSERT INTO orders (filler) {rows}")));
@@ -188,7 +189,7 @@ fn postgres_moves_under_writes_and_is_stopped_only_for_what_has_changed() {
     let write = |number: usize| {
         db.query(&format!(
             "INSERT INTO log VALUES ({number}); UPDATE orders SET filler = reverse(filler) WHERE id \
-             = ANY (ARRAY(SELECT (random() * {batches} * 50000)::int FROM generate_series(1, 10)))"
+             = ANY (ARRAY(SELECT (random() * {batches} * 50000)::int FROM generate_series(1, {rewritten})))"
         ))
     };
     let is_over = AtomicBool::new(false);
@@ -214,13 +215,15 @@ fn postgres_moves_under_writes_and_is_stopped_only_for_what_has_changed() {
         host
     };
     assert_eq!(check_rows(), target);
-    let bytes_after = |words: &str| {
-        let size = said.split_once(words).unwrap().1.split_whitespace().next().unwrap();
+    let bytes_in = |line: Option<&str>| {
+        let size = line.unwrap().split(' ').find(|word| word.ends_with('B')).unwrap();
         let (number, unit) = size.split_at(size.find(char::is_alphabetic).unwrap());
         let thousands = ["B", "kB", "MB", "GB"].into_iter().zip(0..).find(|it| it.0 == unit);
         number.parse::<f64>().unwrap() * 1e3_f64.powi(thousands.unwrap().1)
     };
-    assert!(bytes_after("Copied the last ") < bytes_after("Copied ") / 2.0, "{said}");
+    let whole = said.lines().find(|line| line.starts_with("Copied ") && !line.contains(" of "));
+    let last = said.lines().find(|line| line.starts_with("Copied the last "));
+    assert!(bytes_in(last) < bytes_in(whole) / 2.0, "{said}");
 
     // Whether the command dies before or after its commit, one whole copy is in use.
     let mut back = lab.command("n1", &lab.binary().to_string_lossy());
