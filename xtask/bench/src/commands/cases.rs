@@ -131,7 +131,7 @@ const STREAMS: Group = Group {
     tear_down: "$CLI service rm app far || true; soon 'running 0'",
     cases: &[
         case("exec -i from a file, 32 MiB", "", Each("shoal task exec -i $TASK sh -c 'cat >/dev/null' <big", "docker exec -i $TASK sh -c 'cat >/dev/null' <big")),
-        case("exec -i from a pipe, 32 MiB", "", Each("cat big | shoal task exec -i $TASK wc -c", "cat big | docker exec -i $TASK wc -c")),
+        case("exec -i from a pipe, 32 MiB", "", Each("cat big | shoal task exec -i $TASK sh -c 'cat >/dev/null'", "cat big | docker exec -i $TASK sh -c 'cat >/dev/null'")),
         case("exec, 30 MB of text out", "", Each("shoal task exec $TASK cat /text | cat", "docker exec $TASK cat /text | cat")),
         case("exec -i on a worker, 32 MiB", "", Alone("shoal task exec -i far.1 sh -c 'cat >/dev/null' <big")),
         case("cp in, 32 MiB", "docker exec $TASK rm /in", Docker("docker cp big $TASK:/in")),
@@ -186,7 +186,7 @@ const LISTS: Group = Group {
         case("service logs of one", "", Shared("$CLI service logs app")),
         case("task ls", "", Alone("shoal task ls")),
         case("doctor", "", Alone("shoal doctor || true")),
-        case("cluster backup", "rm backup", Alone("shoal cluster backup -o backup")),
+        case("cluster backup", "rm backup", Alone("shoal backup backup")),
         case("service create", "$CLI service rm one", Shared("serve --name one --replicas 0 $IMAGE")),
         case("service update --label-add", "", Shared("$CLI service update -q --no-resolve-image --label-add at=$RANDOM app")),
         case("stack deploy until 5 tasks run", "$CLI stack rm few; soon 'running 1'; soon '! $CLI network ls | grep few'", Shared("deploy few; soon 'running $((5 * N + 1))'")),

@@ -1,4 +1,4 @@
-//! A Shoal cluster of two nodes beside a stock Docker Swarm, and what a line of shell costs on each.
+//! A Shoal cluster of two nodes beside a stock Docker Swarm, and the cost of a line of shell.
 
 use std::fs;
 use std::net::SocketAddr;
