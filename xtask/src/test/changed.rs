@@ -299,8 +299,8 @@ mod tests {
         check(&["tests/src/lab/mod.rs"], &["rdeps(=tests)"], &[WHOLE, &of_modules("lab")]);
         check(&["tests/tests/e2e/helper.rs"], &[], &["(package(=tests) & binary(=e2e))"]);
         check(&["mesh/api/src/id.rs"], &["rdeps(=api)"], &[WHOLE]);
-        let of_agent =
-            ["exec", "files", "images", "logs", "host_network", "long_life"].map(of_modules);
+        let of_agent = ["costs", "exec", "files", "images", "logs", "host_network", "long_life"]
+            .map(of_modules);
         let of_agent: Vec<_> = of_agent.iter().map(String::as_str).chain([WHOLE]).collect();
         check(&["userspace/agent/src/lib.rs"], &["rdeps(=agent)"], &of_agent);
         let both = ["tests/tests/e2e/mesh.rs", "userspace/agent/tests/agent/common/mod.rs"];

@@ -11,7 +11,7 @@ use futures::{StreamExt as _, future};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 use shoal_api::proxy_server::{Proxy, ProxyServer};
-use shoal_api::{ListTasksResponse, ProxyPiece, SubscribeLogsResponse, Task, TaskState};
+use shoal_api::{FindResponse, ProxyPiece, SubscribeLogsResponse, Task, TaskState};
 use tonic::{Status, Streaming};
 
 use super::cluster::{manager, task};
@@ -68,7 +68,8 @@ struct Manager {
 impl Manager {
     fn new(tasks: Vec<Task>, reply: fn(&str) -> Reply) -> Self {
         let fake = manager();
-        fake.answers("Control/ListTasks", ListTasksResponse { tasks });
+        let objects = tasks.into_iter().map(Into::into).collect();
+        fake.answers("Control/Find", FindResponse { objects });
         fake.refuses("Local/FindTask", Status::not_found("no such task"));
         let workers = Workers { reply, requests: Arc::default() };
         let services = fake.services().add_service(ProxyServer::new(workers.clone()));
