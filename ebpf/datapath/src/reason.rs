@@ -384,6 +384,12 @@ reasons! {
     /// TC at the uplink's egress dropped it: an IPsec policy of the host covers it, and Shoal
     /// cannot pass it through IPsec.
     IpsecCleartext = 140, "ipsec_cleartext", Dropped;
+
+    /// A forwarder rejected it: its external backend is dead, or has failed its check with
+    /// `--on-unready reset`.
+    ExternalAborted = 141, "external_aborted", Rejected;
+    /// A forwarder rejected it: it is the external backend's segment of such a connection.
+    ExternalAbortedResponse = 142, "external_aborted_response", Rejected;
 }
 
 impl Reason {

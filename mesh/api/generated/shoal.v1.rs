@@ -29,6 +29,8 @@ pub enum ErrorReason {
     WrongTargetPort = 17,
     /// A member of a clustered service may be stopped when more of the others are available.
     MembersUnavailable = 30,
+    /// An external backend has refused its readiness check, and gets no new connections.
+    CheckRefused = 31,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -56,6 +58,7 @@ impl ErrorReason {
             Self::CanaryFailed => "ERROR_REASON_CANARY_FAILED",
             Self::WrongTargetPort => "ERROR_REASON_WRONG_TARGET_PORT",
             Self::MembersUnavailable => "ERROR_REASON_MEMBERS_UNAVAILABLE",
+            Self::CheckRefused => "ERROR_REASON_CHECK_REFUSED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -80,6 +83,7 @@ impl ErrorReason {
             "ERROR_REASON_CANARY_FAILED" => Some(Self::CanaryFailed),
             "ERROR_REASON_WRONG_TARGET_PORT" => Some(Self::WrongTargetPort),
             "ERROR_REASON_MEMBERS_UNAVAILABLE" => Some(Self::MembersUnavailable),
+            "ERROR_REASON_CHECK_REFUSED" => Some(Self::CheckRefused),
             _ => None,
         }
     }
@@ -137,6 +141,9 @@ pub struct Balancing {
     /// Sorted by address.
     #[prost(message, repeated, tag = "7")]
     pub backends: ::prost::alloc::vec::Vec<ExternalBackend>,
+    /// The connections to an external backend are reset when it fails its check.
+    #[prost(bool, tag = "8")]
+    pub resets_unready: bool,
 }
 /// A service's external backends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -150,17 +157,35 @@ pub struct BackendCounts {
 /// A server outside the cluster that gets a share of a service's traffic.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExternalBackend {
-    /// `IP`, `IPv4:PORT` or `\[IPv6\]:PORT`, in canonical form. A port replaces the target port.
+    /// `IP`, `IPv4:PORT`, `\[IPv6\]:PORT`, `NAME` or `NAME:PORT`, in canonical form. A port replaces the
+    /// target port.
     #[prost(string, tag = "1")]
     pub address: ::prost::alloc::string::String,
     /// A task has 100, unless its node has another weight. With 0, it gets no new connections.
     #[prost(uint32, tag = "2")]
     pub weight: u32,
+    /// If it is not 0, the backend gets connections only while no ordinary backend and no standby with
+    /// a lower number is ready.
+    #[prost(uint32, tag = "3")]
+    pub standby: u32,
+    /// Never set in a spec: the DNS name that has resolved to `address`.
+    #[prost(string, tag = "4")]
+    pub name: ::prost::alloc::string::String,
+}
+/// What the DNS name of an external backend has resolved to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResolvedName {
+    /// Sorted IP addresses. They stay while the name does not resolve.
+    #[prost(string, repeated, tag = "1")]
+    pub ips: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the last lookup has failed, or why one of its addresses is left out.
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
 }
 /// How a task's node checks whether the task should get new connections. A failure stops no task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadinessCheck {
-    /// `tcp`, `tcp:PORT` or `http:PORT/PATH`.
+    /// The value of `--ready`, such as `tcp` or `http:80/healthz`.
     #[prost(string, tag = "1")]
     pub probe: ::prost::alloc::string::String,
     /// 0 means 1 s.
@@ -178,6 +203,12 @@ pub struct ReadinessCheck {
     /// How long a new task may fail before its update has failed. 0 means 1 minute.
     #[prost(uint64, tag = "6")]
     pub start_period_ns: u64,
+    /// The `Host` header, and the server name in TLS.
+    #[prost(string, tag = "7")]
+    pub host: ::prost::alloc::string::String,
+    /// The HTTP statuses that pass, such as `200,300-399`. Empty means 200 to 399.
+    #[prost(string, tag = "8")]
+    pub statuses: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EndpointSpec {
@@ -1995,6 +2026,12 @@ pub struct Service {
     /// The slots that a user has started or restarted, until the orchestrator has created their task.
     #[prost(uint64, repeated, tag = "21")]
     pub restarting_slots: ::prost::alloc::vec::Vec<u64>,
+    /// By the DNS names of its external backends, once the leader has looked them up.
+    #[prost(btree_map = "string, message", tag = "22")]
+    pub resolved_names: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ResolvedName,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskStatus {

@@ -52,7 +52,7 @@ pub use objects::DATA_PATH_PORT;
 pub use shared::Shared;
 pub use spec::ports::single_ports;
 pub use spec::{
-    api_access, autoscale, balancing, constraint, defaults, dirty, external, labels, linux,
+    api_access, autoscale, balancing, constraint, defaults, dirty, external, labels, linux, probe,
     readiness, schedule, template,
 };
 pub use storage::files::FileKind;

@@ -26,6 +26,7 @@ use crate::refusal::Refusal;
 use crate::requests;
 use crate::role::StepContext;
 use crate::roles::Roles;
+use crate::services::backend_names::{self, Lookup};
 use crate::store::Store;
 use crate::volumes;
 
@@ -161,6 +162,15 @@ pub enum Input {
         caller: String,
         /// One for each task.
         samples: Vec<TaskSample>,
+    },
+    /// The leader has looked up the DNS name of an external backend.
+    Resolved {
+        /// The service that has the backend.
+        service_id: String,
+        /// The name.
+        name: String,
+        /// The result.
+        lookup: Lookup,
     },
     /// The managers that answered this leader within its lease, the leader among them. Until the
     /// first of these inputs all managers count as reachable.
@@ -416,6 +426,9 @@ impl Control {
             Input::Usage { caller, samples } => {
                 step.log.extend(self.roles.canaries.heard(draft, &caller, &samples));
                 return self.roles.autoscaler_mut().heard(draft, &caller, samples);
+            }
+            Input::Resolved { service_id, name, lookup } => {
+                return backend_names::resolved(draft, &service_id, &name, lookup);
             }
             Input::Reachable { node_ids } => {
                 self.reachable = Some(node_ids);

@@ -60,10 +60,13 @@ fn of(store: &Store, service: &Service, down: &BTreeSet<&str>) -> ServiceStatus 
 }
 
 fn backends(store: &Store, service: &Service, down: &BTreeSet<&str>) -> Option<BackendCounts> {
-    let total = u32::try_from(service.balancing().backends.len()).ok().filter(|it| *it != 0)?;
-    let backends = service.balancing().backends.iter();
+    if service.balancing().backends.is_empty() {
+        return None;
+    }
+    let servers = service.servers();
+    let total = u32::try_from(servers.len() + service.unresolved_names().count()).ok()?;
     let checks = BTreeMap::from_iter(
-        backends.map(|it| (Some(&*it.address), service.forwarder(it).readiness)),
+        servers.iter().map(|it| (Some(&*it.address), service.forwarder(it).readiness)),
     );
     let ready = store.forwarders(&service.id).filter(|it| {
         (it.state(), it.desired_state()) == (TaskState::Running, TaskState::Running)

@@ -37,32 +37,17 @@ impl<'a> Datagram<'a> {
     pub fn write(self, source: IpAddr, to: SocketAddr) -> Vec<u8> {
         let length = u16::try_from(SHORT + self.body.len());
         let length = length.expect("it is no longer than the longest");
-        let mut packet = Vec::with_capacity(IPV6_HEADER + usize::from(length));
-        let [high, low] = length.to_be_bytes();
-        packet.extend_from_slice(match to {
-            SocketAddr::V4(_) => &[0x45, 0, 0, 0, 0, 0, 0, 0, HOPS, UDP, 0, 0],
-            SocketAddr::V6(_) => &[0x60, 0, 0, 0, 0, 0, UDP, HOPS],
-        });
-        packet.extend(octets(source));
-        packet.extend(octets(to.ip()));
         let from = if self.is_response { RESPONSE_PORT } else { REQUEST_PORT };
-        for word in [from, to.port(), length, 0] {
-            packet.extend_from_slice(&word.to_be_bytes());
-        }
-        packet.extend_from_slice(&MAGIC);
-        packet.extend_from_slice(&[u8::from(self.is_response), self.kind]);
-        packet.extend_from_slice(&self.round.to_be_bytes());
-        packet.extend_from_slice(self.body);
+        let mut udp = [from, to.port(), length, 0].map(u16::to_be_bytes).concat();
+        udp.extend_from_slice(&MAGIC);
+        udp.extend_from_slice(&[u8::from(self.is_response), self.kind]);
+        udp.extend_from_slice(&self.round.to_be_bytes());
+        udp.extend_from_slice(self.body);
+        let mut packet = ip_packet(source, to.ip(), UDP, &udp);
         if to.is_ipv6() {
-            packet[4..6].copy_from_slice(&[high, low]);
             // Both addresses lie right before the datagram.
             let sum = checksum(u32::from(length) + u32::from(UDP), &packet[8..]);
             packet[IPV6_HEADER + 6..][..2].copy_from_slice(&sum.to_be_bytes());
-        } else {
-            let total = u16::try_from(packet.len()).expect("it is no longer than the longest");
-            packet[2..4].copy_from_slice(&total.to_be_bytes());
-            let sum = checksum(0, &packet[..IPV4_HEADER]);
-            packet[10..12].copy_from_slice(&sum.to_be_bytes());
         }
         packet
     }
@@ -79,6 +64,23 @@ impl<'a> Datagram<'a> {
         let (round, body) = rest.split_first_chunk()?;
         Some(Self { is_response: is_response == 1, kind, round: u64::from_be_bytes(*round), body })
     }
+}
+
+/// Puts an IP header before a short payload.
+pub(crate) fn ip_packet(source: IpAddr, to: IpAddr, protocol: u8, payload: &[u8]) -> Vec<u8> {
+    let counted = payload.len() + if to.is_ipv4() { IPV4_HEADER } else { 0 };
+    let [high, low] =
+        u16::try_from(counted).expect("it is no longer than the longest").to_be_bytes();
+    let start: &[u8] = match to {
+        IpAddr::V4(_) => &[0x45, 0, high, low, 0, 0, 0, 0, HOPS, protocol, 0, 0],
+        IpAddr::V6(_) => &[0x60, 0, 0, 0, high, low, protocol, HOPS],
+    };
+    let mut packet = [start, &octets(source), &octets(to), payload].concat();
+    if to.is_ipv4() {
+        let sum = checksum(0, &packet[..IPV4_HEADER]);
+        packet[10..12].copy_from_slice(&sum.to_be_bytes());
+    }
+    packet
 }
 
 /// The UDP payload of a packet that [`Datagram::write`] has made for this receiver.

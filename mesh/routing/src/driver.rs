@@ -105,9 +105,18 @@ pub type Teller = Arc<dyn Fn(Told<'_>) + Send + Sync>;
 /// One system call, from any thread.
 pub type ProbeResponses = Arc<dyn Fn(u16) -> u64 + Send + Sync>;
 
-/// Tells the kernel that the daemon has a manager now, and the digest of its routes; see
-/// [`staleness`]. From any thread.
-pub type Watchdog = Arc<dyn Fn(u32) + Send + Sync>;
+/// Tells the kernel that the daemon runs now, and what it knows; see [`staleness`]. From any
+/// thread.
+pub type Watchdog = Arc<dyn Fn(Digests) + Send + Sync>;
+
+/// What nodes compare to find out that one is stale. 0 stands for none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Digests {
+    /// See [`State::routes_digest`](crate::State::routes_digest). It needs a manager.
+    pub routes: u32,
+    /// See [`State::checks_digest`](crate::State::checks_digest).
+    pub checks: u32,
+}
 
 /// Whether an IPsec policy of the host covers the data path to the node at this address.
 pub type IpsecPeers = Arc<dyn Fn(IpAddr) -> bool + Send + Sync>;

@@ -22,6 +22,7 @@ pub mod outlier;
 pub mod plan;
 pub mod proc_net;
 pub mod ring;
+pub mod segment;
 pub mod suspicion;
 
 pub use diff::Step;

@@ -33,9 +33,10 @@ pub enum Condition {
     NoPorts,
     /// Its task is an [outlier](crate::outlier).
     Ejected,
-    /// It is an external backend with weight 0. Only the routes say this.
-    Standby,
-    /// Its task fails its readiness check.
+    /// It is an external backend behind so many other standbys, or behind all with weight 0. Only
+    /// the routes say this.
+    Standby(u8),
+    /// Its task fails its readiness check, or its external backend lacks a port.
     NotReady,
     /// Its task is of an update, and has never passed that check. Only the routes say this.
     Unproven,
@@ -45,7 +46,8 @@ pub enum Condition {
     Draining,
     /// Its task has closed a published port.
     Closed,
-    /// Its task has ended.
+    /// Its task has ended, or its external backend has refused its check. It gets no new
+    /// connection, even if no other backend is left.
     Ended,
 }
 

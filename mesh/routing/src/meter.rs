@@ -68,6 +68,20 @@ pub trait Meter: Debug + Send + Sync {
     /// The SNAT ports towards a forwarder's server. This may walk the bindings, too.
     fn ports(&self, forwarder: TaskKey) -> Option<PortUse>;
 
+    /// A UDP port of a forwarder's server that has caused an ICMP error since the last call.
+    fn take_unreachable(&self, forwarder: TaskKey) -> Option<u16>;
+
+    /// Sends TCP keepalives to a forwarder's server on some of its connections. If the server's
+    /// kernel runs, it responds. Returns whether any has left the host. This walks the bindings.
+    fn send_keepalives(&self, forwarder: TaskKey) -> bool;
+
+    /// Resets a forwarder's TCP connections at both ends, and returns their number. This walks the
+    /// bindings.
+    ///
+    /// # Errors
+    /// Which map or socket could not be used.
+    fn abort_connections(&self, forwarder: TaskKey) -> Result<u64, String>;
+
     /// What clients have sent to a ring through this node.
     fn ingress(&self, ring: u16) -> Option<Counter>;
 

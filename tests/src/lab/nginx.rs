@@ -1,6 +1,7 @@
 //! A stock nginx on a host outside the cluster.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
@@ -15,7 +16,27 @@ impl Lab {
     /// # Errors
     /// `nginx` is missing, or the port is taken.
     pub fn nginx(&self, host: &str, port: u16) -> Result<Background> {
-        let dir = self.dir().join(format!("nginx-{host}-{port}"));
+        self.nginx_with(host, port, "", "")
+    }
+
+    /// The directory of that nginx, to which the paths in its configuration are relative.
+    #[must_use]
+    pub fn nginx_dir(&self, host: &str, port: u16) -> PathBuf {
+        self.dir().join(format!("nginx-{host}-{port}"))
+    }
+
+    /// The same with more parameters of `listen`, and more directives of `server`.
+    ///
+    /// # Errors
+    /// `nginx` is missing, or the port is taken.
+    pub fn nginx_with(
+        &self,
+        host: &str,
+        port: u16,
+        listen: &str,
+        server: &str,
+    ) -> Result<Background> {
+        let dir = self.nginx_dir(host, port);
         fs::create_dir_all(&dir)?;
         fs::write(dir.join("big"), "0123456789".repeat(100_000))?;
         let config = format!(
@@ -25,7 +46,8 @@ impl Lab {
                 access_log off;
                 keepalive_timeout 1h;
                 server {{
-                    listen [::]:{port} ipv6only=off;
+                    listen [::]:{port} ipv6only=off {listen};
+                    {server}
                     location /big {{ root .; }}
                     location / {{
                         return 200 '{{"task":"{host}","node":"","client":"[$remote_addr]:$remote_port"}}';

@@ -12,6 +12,8 @@ pub const CAPACITY: usize = GROWING_MIN as usize / 4;
 pub struct Tables {
     /// With the traffic of all CPUs.
     pub forwarders: BTreeMap<TaskKey, Forwarder>,
+    /// By forwarder, a UDP port in network order.
+    pub unreachable: BTreeMap<TaskKey, u16>,
     /// By SNAT port.
     pub bindings: BTreeMap<SnatKey, Binding>,
     /// By flow.

@@ -346,6 +346,8 @@ impl World {
                 device_ports: [32_768, 28_231],
                 bypass_port: 0,
                 routes_digest: 0,
+                checks_digest: 0,
+                checked_at: 0,
                 managed_at: NOW,
                 floating_priority: 1,
                 host_link: HOST_LINK,

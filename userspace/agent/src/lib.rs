@@ -78,6 +78,7 @@ use crate::task_state::secrets::Secrets;
 pub use crate::task_state::task_access::{AccessError, TaskAccess};
 use crate::task_state::volumes::Volumes;
 pub use crate::traces::TraceItem;
+use crate::traffic::ServerPorts;
 pub use crate::usage::{Figures, FlowFilter, Sampler, ServiceFigures, Total, Totals};
 use crate::usage::{MeasuredTasks, sweep_flows};
 use crate::worker::Worker;
@@ -204,6 +205,7 @@ impl Agent {
             ..Setup::new(&config.node_id, &config.state_dir)
         };
         let dataplane = DataplaneClient::start(driver, setup);
+        let seen_by_tasks = local_view.subscribe();
         let wiring = Wiring {
             routes: dataplane.routes.clone(),
             conditions: conditions.subscribe(),
@@ -214,6 +216,7 @@ impl Agent {
             watchdog: handles.watchdog,
             health: dataplane.health.clone(),
             held: dataplane.held.clone(),
+            checks: dataplane.checks.clone(),
         };
         let peers = Peers::watch(own, handles.probe_responses, wiring);
         let observations = Observations::default();
@@ -256,6 +259,8 @@ impl Agent {
             files,
             reporter: Reporter::default(),
             conditions,
+            server_ports: ServerPorts::new(seen_by_tasks.clone()),
+            local_view: seen_by_tasks,
             observations,
             measured,
             volumes: Volumes::default(),

@@ -214,6 +214,8 @@ mod tests {
     fn worker(dir: &std::path::Path, executor: Undying) -> Worker {
         let dataplane = DataplaneClient::start(Box::new(Recorder::default()), Setup::new("n", dir));
         Worker::new(TaskContext {
+            local_view: watch::channel(<_>::default()).1,
+            server_ports: crate::traffic::ServerPorts::new(watch::channel(<_>::default()).1),
             node: <_>::default(),
             executor: Arc::new(executor),
             runtimes: Runtimes::open(dir, <_>::default(), <_>::default(), None),

@@ -11,7 +11,9 @@ use shoal_datapath::Reason;
 use shoal_datapath::abi::{Backend, Frontend, Slot};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
-use shoal_routing::driver::{DataplaneHandles, DriverError, Filter, KernelReport, Pending, Server};
+use shoal_routing::driver::{
+    DataplaneHandles, Digests, DriverError, Filter, KernelReport, Pending, Server,
+};
 use shoal_routing::{DataplaneDriver, Detachment, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
@@ -157,10 +159,15 @@ impl DataplaneDriver for Dataplane {
 
     fn handles(&self) -> DataplaneHandles {
         let (settings, policies) = (self.tables.settings.clone(), Arc::clone(&self.uplinks.ipsec));
-        let watchdog = move |digest| {
+        let watchdog = move |Digests { routes, checks }| {
             let now = u32::try_from(sys::uptime_ns() / 1_000_000_000).unwrap_or(u32::MAX);
             // The next comparison with the plan reports a map that cannot be written.
-            let _ = settings.change(|it| (it.routes_digest, it.managed_at) = (digest, now));
+            let _ = settings.change(|it| {
+                (it.checks_digest, it.checked_at) = (checks, now);
+                if routes != 0 {
+                    (it.routes_digest, it.managed_at) = (routes, now);
+                }
+            });
         };
         let steerer = Steerer::new(self.pins.steering(), clsact_handle(&self.options));
         DataplaneHandles {

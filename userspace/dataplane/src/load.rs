@@ -429,6 +429,8 @@ fn config(options: &Options, uplink: &Interface, vxlan: &Interface, held: &Confi
         bypass_port: held.bypass_port,
         routes_digest: held.routes_digest,
         managed_at: held.managed_at,
+        checks_digest: held.checks_digest,
+        checked_at: held.checked_at,
         // New maps cede no IP before the announcer has set it.
         floating_priority: if held.node == 0 { u32::MAX } else { held.floating_priority },
         host_link: held.host_link,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 
 use ipnetwork::IpNetwork;
-use shoal_api::external::{Server, target_ports};
+use shoal_api::external::target_ports;
 use shoal_api::{
     ExternalBackend, Network, NetworkAttachmentConfig, PortConfig, Protocol, Service, address,
     labels, single_ports, suggest,
@@ -112,8 +112,7 @@ pub(crate) fn internal<'s>(
 
 /// Whether a service has only external backends, and a task that chooses this port reaches none.
 fn is_closed_at_backends(service: &Service, port: u16) -> bool {
-    let has_own_port =
-        |it: &ExternalBackend| it.address.parse::<Server>().is_ok_and(|it| it.port.is_some());
+    let has_own_port = |it: &ExternalBackend| it.port().is_some();
     let only_backends = service.spec.iter().filter(|it| it.image().is_empty());
     let backends = Vec::from_iter(only_backends.flat_map(shoal_api::ServiceSpec::backends));
     !backends.is_empty()

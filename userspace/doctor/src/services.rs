@@ -19,9 +19,11 @@ pub(crate) fn examine(state: &Snapshot, service: &Service) -> Vec<Finding> {
     let tasks = if service.mode().is_job() { job } else { replicas };
     let checks = [update, stopped, tasks, running, connections, hidden_clients];
     let mut findings = Vec::from_iter(checks.iter().filter_map(|check| check(state, service)));
-    findings.extend(
-        service.balancing().backends.iter().filter_map(|it| backend(state, service, &it.address)),
-    );
+    findings.extend(service.servers().iter().filter_map(|it| backend(state, service, &it.address)));
+    findings.extend(service.name_problems().map(|problem| {
+        let finding = Area::Service.warning(service.name(), format!("external backend {problem}"));
+        finding.fix("Check the name with `getent hosts` on the leader.")
+    }));
     findings
 }
 
@@ -194,7 +196,7 @@ fn backend(state: &Snapshot, service: &Service, address: &str) -> Option<Finding
             it.external_backend() == Some(address) && it.desired_state() == TaskState::Running
         })
     };
-    let is_served = own().any(|it| it.drained || state.runs(it) && it.error().is_none());
+    let is_served = own().any(|it| it.drained || state.runs(it) && !it.is_not_ready());
     let severity = if is_served { Severity::Warning } else { Severity::Error };
     let why = newest_error(state, own())
         .or_else(|| (!is_served).then(|| format!("{address}: no node has checked it")))?;

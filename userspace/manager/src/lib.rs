@@ -5,6 +5,7 @@
 //! [`Manager::services`] at the advertised address and [`Manager::local_services`] on the machine's
 //! own socket. What the cluster should do is decided in `shoal_control`; nothing here is policy.
 
+mod backend_names;
 pub mod backup;
 mod brokers;
 mod config;

@@ -29,6 +29,7 @@ use tonic::Status;
 use tonic::service::Routes;
 use tracing::{info, warn};
 
+use crate::backend_names;
 use crate::backup::{self, NodeFiles, Source};
 use crate::config::Config;
 use crate::consensus::address_book::AddressBook;
@@ -261,6 +262,8 @@ impl Manager {
         let fitting = move |upto, bytes| kept_log.fitting(upto, bytes);
         let compaction = compaction::run(raft.clone(), fitting, view.clone(), limits);
         runtime.spawn(supervise("compaction", compaction));
+        let names = backend_names::run(view.clone(), shared.mailbox.clone());
+        runtime.spawn(supervise("backend-names", names));
         let leadership = Leadership {
             raft,
             env,

@@ -39,8 +39,9 @@ const REDIS: Tool = ("redis-server", "redis-server");
 /// WireGuard without a kernel module: for its VPN, for benchmarks, and for virtual machines.
 const WIREGUARD: [Tool; 2] = [("wireguard-go", "wireguard-go"), ("wg", "wireguard-tools")];
 /// What unit tests compare with.
-const UNIT: [Tool; 9] = [
+const UNIT: [Tool; 10] = [
     CURL,
+    ("python3", "python3"),
     ("openssl", "openssl"),
     // An external CA, as an operator would run it.
     ("cfssl", "golang-cfssl"),
@@ -55,7 +56,7 @@ const UNIT: [Tool; 9] = [
 ];
 const FAKETIME: Tool = ("faketime", "faketime");
 /// What tests of clusters ask and listen with, beside those and a lab's tools.
-const TEST: [Tool; 11] = [
+const TEST: [Tool; 12] = [
     FAKETIME,
     ("ssh", "openssh-client"),
     // An SSH server without a system service.
@@ -68,6 +69,8 @@ const TEST: [Tool; 11] = [
     ("pip3", "python3-pip"),
     // A load balancer in front of the nodes.
     ("haproxy", "haproxy"),
+    // A DNS server as an external backend.
+    ("dnsmasq", "dnsmasq-base"),
     // A BGP speaker.
     ("bird", "bird2"),
     // A Docker Engine.

@@ -49,7 +49,7 @@ pub struct Binding {
     pub seen: u32,
     /// The sequence number of the server's SYN-ACK, or the number of unanswered datagrams.
     pub sequence: u32,
-    /// [`Self::NEW`], [`Self::ANSWERED`] or [`Self::CONFIRMED`].
+    /// [`Self::NEW`], [`Self::ANSWERED`], [`Self::CONFIRMED`] or [`Self::ABORTED`].
     pub phase: u16,
     /// [`OPEN`](super::OPEN), [`FINISHED`](super::FINISHED) or [`CLOSED`](super::CLOSED).
     pub client_end: u8,
@@ -64,4 +64,7 @@ impl Binding {
     pub const ANSWERED: u16 = 1;
     /// The client has completed the handshake, or sent another datagram.
     pub const CONFIRMED: u16 = 2;
+    /// The daemon has given the connection up, so the segments of both ends get resets. It also
+    /// clears [`Self::routed`], which keeps requests off the fast path.
+    pub const ABORTED: u16 = 3;
 }

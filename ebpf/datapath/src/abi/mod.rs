@@ -33,7 +33,7 @@ pub use self::{
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 59;
+pub const ABI_VERSION: u32 = 60;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -69,7 +69,7 @@ const _: () = {
     assert!(size_of::<IpsecRules>() == 1_728);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);
-    assert!(size_of::<Config>() == 88);
+    assert!(size_of::<Config>() == 96);
     assert!(size_of::<Request>() == 20);
     assert!(size_of::<Counter>() == 16);
     assert!(size_of::<Connections>() == 160);

@@ -137,10 +137,13 @@ pub mod maps {
     pub const BINDINGS: &str = "BINDINGS";
     /// Their keys, by flow.
     pub const BINDING_KEYS: &str = "BINDING_KEYS";
+    /// By forwarder, the UDP port of its server that an ICMP error has last named as unreachable,
+    /// in network order. The daemon removes what it has read.
+    pub const UNREACHABLE: &str = "UNREACHABLE";
     /// See [`IpsecRules`](crate::abi::IpsecRules).
     pub const IPSEC_POLICIES: &str = "IPSEC_POLICIES";
     /// All of them.
-    pub const ALL: [&str; 65] = [
+    pub const ALL: [&str; 66] = [
         FRONTENDS,
         ADDRESSES,
         ADDRESS_LINKS,
@@ -205,6 +208,7 @@ pub mod maps {
         FORWARDERS,
         BINDINGS,
         BINDING_KEYS,
+        UNREACHABLE,
         IPSEC_POLICIES,
     ];
 }

@@ -49,6 +49,10 @@ pub struct Config {
     pub routes_digest: u32,
     /// The last second at which the daemon ran and had a manager.
     pub managed_at: u32,
+    /// Digest of the external backends that the rings avoid.
+    pub checks_digest: u32,
+    /// The last second at which the daemon ran, and so checked those backends.
+    pub checked_at: u32,
     /// This node's priority in [heartbeats](crate::respond::heartbeat).
     pub floating_priority: u32,
     /// Interface index of the peer of the [host link](crate::nat::host_link).

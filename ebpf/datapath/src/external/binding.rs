@@ -41,7 +41,7 @@ impl Binding {
     /// How well its port suits a new flow.
     #[inline(always)]
     pub(crate) fn rank(&self, now: u32) -> u32 {
-        let timeouts = match (is_udp(&self.flow), self.phase == Self::CONFIRMED) {
+        let timeouts = match (is_udp(&self.flow), self.phase >= Self::CONFIRMED) {
             (true, _) if self.is_finished_lookup() => (OTHER_IDLE, SHORTAGE_UNANSWERED_IDLE),
             (true, _) => (OTHER_IDLE, RESPONSE_DUE),
             (false, _) if self.has_ended() => {

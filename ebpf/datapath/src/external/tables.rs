@@ -6,13 +6,16 @@ use crate::{
     nat::NatTables,
 };
 
-/// `FORWARDERS`, `BINDINGS` and `BINDING_KEYS`. No entry is ever evicted.
+/// `FORWARDERS`, `UNREACHABLE`, `BINDINGS` and `BINDING_KEYS`. No entry is ever evicted.
 pub trait ExternalTables: NatTables {
     /// A local forwarder.
     fn forwarder(&self, task: TaskKey) -> Option<&Forwarder>;
 
     /// Adds a packet of this side to its traffic.
     fn count_forwarded(&self, task: TaskKey, side: Side, add: Counter);
+
+    /// Tells the daemon that a UDP port of its server, in network order, is unreachable.
+    fn note_unreachable(&self, task: TaskKey, port: u16);
 
     /// The key of a flow's binding.
     fn binding_key(&self, flow: &FlowKey) -> Option<&SnatKey>;

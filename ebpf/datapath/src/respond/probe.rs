@@ -11,6 +11,7 @@
 //! | 8 | the round |
 //! | 2 | with [`KIND_REACHABILITY`], the probed node's number |
 //! | 4 | optionally after that, a [digest](super::staleness) of the sender's routes |
+//! | 4 | optionally after that, a digest of its checks of external backends |
 //!
 //! The kernel responds to that kind and consumes the responses, so neither a stopped daemon nor
 //! the host's firewall plays a part. Other kinds are the daemons' own, and pass.
@@ -54,7 +55,7 @@ mod at {
     pub const KIND: usize = 21;
     pub const ROUND: usize = 22;
     pub const NODE: usize = 30;
-    pub const DIGEST: u32 = 32;
+    pub const DIGESTS: u32 = 32;
 }
 
 /// Bytes of the frame with IPv4.
@@ -113,7 +114,7 @@ pub(crate) fn answer<F: Family, const FRAME: usize, P: Skb, T: RespondTables>(
     };
     match (ip.source_port, is_response) {
         (REQUEST_PORT, 0) if probed == config.node => {
-            staleness::compare(digest::<F, _>(packet), config, tables);
+            staleness::compare(digests::<F, _>(packet), config, tables);
             respond::<F, FRAME, _>(packet, sender, config)
         }
         (RESPONSE_PORT, 1) => {
@@ -143,7 +144,7 @@ pub(crate) fn answer_decrypted<P: Skb, T: RespondTables>(
     if packet.bytes(V4::TRANSPORT + at::IS_RESPONSE) == Some(&[0, KIND_REACHABILITY])
         && let Some(config) = tables.config()
     {
-        staleness::compare(digest::<V4, _>(packet), config, tables);
+        staleness::compare(digests::<V4, _>(packet), config, tables);
     }
     let head = packet.head_mut::<HEAD>().ok_or(Reason::WireguardMalformed)?;
     match (head[V4::TRANSPORT + at::IS_RESPONSE], head[V4::TRANSPORT + at::KIND]) {
@@ -162,8 +163,9 @@ pub(crate) fn answer_decrypted<P: Skb, T: RespondTables>(
 }
 
 #[inline(always)]
-fn digest<F: Family, P: Skb>(packet: &P) -> u32 {
-    packet.word(eth::BYTES + F::HEADER + at::DIGEST)
+fn digests<F: Family, P: Skb>(packet: &P) -> [u32; 2] {
+    let at = eth::BYTES + F::HEADER + at::DIGESTS;
+    [packet.word(at), packet.word(at + 4)]
 }
 
 /// Compares in words: for bytes the compiler would call a loop.

@@ -3,7 +3,7 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Address, Binding, Config, SnatEntry, SnatKey, Stage},
+    abi::{Address, Binding, CLOSED, Config, OPEN, SnatEntry, SnatKey, Stage},
     conntrack::flow::is_udp,
     external::{binding, port},
     handover::{Decision, conclude, discard, leave_to, weight},
@@ -33,8 +33,13 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     // A segment of an unknown connection gets a port too, and so a reset from the server.
     let may_open = flags & RST == 0 && matches!(ip.coverage, Coverage::Whole | Coverage::First);
     let config = tables.config().ok_or(Reason::NotReady)?;
-    route(packet, &forwarder.server, &mut new, config, tables).ok_or(Reason::ExternalNoRoute)?;
-    if let Some((key, known)) = binding::find(&new.flow, forwarder, tables) {
+    let routed = route(packet, &forwarder.server, &mut new, config, tables);
+    let found = binding::find(&new.flow, forwarder, tables);
+    if let Some((key, _)) = found.filter(|(_, it)| it.phase == Binding::ABORTED) {
+        after_abort(key, flags, tables)?;
+    }
+    routed.ok_or(Reason::ExternalNoRoute)?;
+    if let Some((key, known)) = found {
         // A server knows a connection by its address, whatever the routes say now.
         let keeps = !is_udp(&new.flow) && !begins(flags) && tables.is_own(&known.source);
         tables.edit_binding(
@@ -65,6 +70,26 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     port::bind(&mut key, &new, tables)
         .then_some(leave_to(Stage::ToServer))
         .ok_or(Reason::ExternalNoPort)
+}
+
+/// Applies a request to an aborted connection. Only a SYN goes on, and begins a new one.
+#[inline(always)]
+fn after_abort<T: Tables>(key: &SnatKey, flags: u8, tables: &T) -> Result<(), Reason> {
+    // An ICMP error has no flags, and must not get a response.
+    (flags != 0).then_some(()).ok_or(Reason::ExternalNoFlow)?;
+    let now = tables.now();
+    tables.edit_binding(
+        key,
+        #[inline(always)]
+        |it| {
+            if begins(flags) {
+                (it.phase, it.client_end, it.server_end) = (Binding::NEW, OPEN, OPEN);
+            } else {
+                (it.client_end, it.seen) = (CLOSED, now);
+            }
+        },
+    );
+    begins(flags).then_some(()).ok_or(Reason::ExternalAborted)
 }
 
 /// Writes source address, uplink and MTU for a server.

@@ -58,6 +58,8 @@ fn respond<F: Family, P: Skb, T: Tables>(
                 Reason::TaskPeerEnded
                     | Reason::TaskNoPort
                     | Reason::ExternalNoPort
+                    | Reason::ExternalAborted
+                    | Reason::ExternalAbortedResponse
                     | Reason::TcNotPublished
                     | Reason::TcNoTask
             );
@@ -69,7 +71,13 @@ fn respond<F: Family, P: Skb, T: Tables>(
     if !is_written {
         return None;
     }
-    if matches!(reason, Reason::TcTooBig | Reason::TcNotPublished | Reason::TcNoTask) {
+    if matches!(
+        reason,
+        Reason::TcTooBig
+            | Reason::TcNotPublished
+            | Reason::TcNoTask
+            | Reason::ExternalAbortedResponse
+    ) {
         let ends = F::addresses(packet)?;
         return Some(to_client::<F, _>(packet, ends, tables.config()?));
     }
@@ -83,8 +91,13 @@ fn respond<F: Family, P: Skb, T: Tables>(
 
 #[inline(always)]
 const fn is_by_forwarder(reason: Reason) -> bool {
-    use Reason::{ExternalForbidden, ExternalNoPort, ExternalNoRoute, ExternalTooBig};
-    matches!(reason, ExternalNoPort | ExternalNoRoute | ExternalTooBig | ExternalForbidden)
+    use Reason::{
+        ExternalAborted, ExternalForbidden, ExternalNoPort, ExternalNoRoute, ExternalTooBig,
+    };
+    matches!(
+        reason,
+        ExternalNoPort | ExternalNoRoute | ExternalTooBig | ExternalForbidden | ExternalAborted
+    )
 }
 
 /// Whether a refusal to an external client must be left out. An ICMP error is longer than its

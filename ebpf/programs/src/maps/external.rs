@@ -2,7 +2,7 @@
 
 use aya_ebpf::{
     bindings::BPF_F_NO_PREALLOC,
-    btf_maps::{ArrayOfMaps, PerCpuHashMap},
+    btf_maps::{ArrayOfMaps, HashMap, PerCpuHashMap},
     macros::btf_map,
 };
 use shoal_datapath::{
@@ -23,6 +23,13 @@ static FORWARDERS: PerCpuHashMap<
     { BPF_F_NO_PREALLOC as usize },
 > = PerCpuHashMap::new();
 #[btf_map]
+static UNREACHABLE: HashMap<
+    TaskKey,
+    u16,
+    { ENDPOINTS_MAX as usize },
+    { BPF_F_NO_PREALLOC as usize },
+> = HashMap::new();
+#[btf_map]
 static BINDING_KEYS: ArrayOfMaps<InnerHash<{ size_of::<FlowKey>() }, { size_of::<SnatKey>() }>, 1> =
     ArrayOfMaps::new();
 
@@ -39,6 +46,12 @@ impl ExternalTables for Maps {
             // SAFETY: this CPU's value, which nobody else uses meanwhile.
             increase(unsafe { &mut (*forwarder).traffic[side as usize] }, add);
         }
+    }
+
+    #[inline(always)]
+    fn note_unreachable(&self, task: TaskKey, port: u16) {
+        // The next error tries again.
+        let _ = UNREACHABLE.insert(&task, &port, 0);
     }
 
     #[inline(always)]

@@ -7,6 +7,7 @@
 mod stored;
 
 pub use self::stored::ManagerLevel;
+use crate::probe::{Probe, ProbeKind};
 use crate::spec::options::OPTIONS;
 use crate::{Node, ServiceSpec};
 
@@ -41,6 +42,14 @@ impl Feature {
     const TMPFS_OPTIONS: Self =
         Self { name: "a tmpfs with exec, uid or gid", level: 6, needs_workers: true };
 
+    /// Readiness checks other than `tcp` and `http`.
+    const PROBES: Self =
+        Self { name: "an https, grpc, dns or udp check", level: 6, needs_workers: true };
+    /// External backends with `standby`.
+    const STANDBYS: Self = Self { name: "a standby backend", level: 6, needs_workers: true };
+    /// External backends by DNS name. Workers get the name as the host of their checks.
+    const NAMED_BACKENDS: Self = Self { name: "a backend by name", level: 6, needs_workers: true };
+
     const fn for_managers(name: &'static str, level: u32) -> Self {
         Self { name, level, needs_workers: false }
     }
@@ -53,7 +62,18 @@ impl Feature {
         let containers = spec.task.iter().flat_map(|task| &task.container);
         let mut mounts = containers.flat_map(|container| &container.mounts);
         let has_tmpfs_options = mounts.any(|mount| !mount.tmpfs_options().is_empty());
-        options.chain(has_tmpfs_options.then_some(Self::TMPFS_OPTIONS))
+        let probe = spec.readiness().and_then(|it| it.probe.parse::<Probe>().ok());
+        let values = [
+            (Self::TMPFS_OPTIONS, has_tmpfs_options),
+            (
+                Self::PROBES,
+                probe.is_some_and(|it| !matches!(it.kind, ProbeKind::Tcp | ProbeKind::Http)),
+            ),
+            (Self::STANDBYS, spec.backends().iter().any(|it| it.standby != 0)),
+            (Self::NAMED_BACKENDS, spec.backends().iter().any(|it| it.dns_name().is_some())),
+        ];
+        options
+            .chain(values.into_iter().filter_map(|(feature, is_used)| is_used.then_some(feature)))
     }
 
     /// Returns the features that the new spec uses and the old one did not.

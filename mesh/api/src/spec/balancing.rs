@@ -215,6 +215,7 @@ impl Balancing {
             ("deny-from", networks(&endpoint.deny_from)),
             ("limit-client-rate", rate(endpoint.client_rate_limit)),
             ("limit-rate", rate(endpoint.rate_limit)),
+            ("on-unready", self.resets_unready.then(|| "reset".to_owned())),
             ("outlier-ejection", self.no_outlier_ejection.then(|| "off".to_owned())),
             ("prefer", (!self.prefer.is_empty()).then(|| self.prefer.clone())),
             ("slow-start", slow_start.map(written)),
@@ -254,6 +255,7 @@ static NO_POLICY: Balancing = Balancing {
     canary_max_failures: None,
     no_outlier_ejection: false,
     backends: Vec::new(),
+    resets_unready: false,
 };
 
 impl Service {

@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 
 use crate::api_access::ApiAccess;
-use crate::readiness::Probe;
+use crate::probe::Probe;
 use crate::{
     ContainerSpec, Mount, PortConfig, ReadinessCheck, Service, ServiceSpec, Task, TaskSpec,
     single_ports,
@@ -66,7 +66,7 @@ fn implies_full_api(service_labels: &BTreeMap<String, String>, spec: Option<&Tas
 /// `--ready tcp` probes a port that the task was created with.
 fn same_check_port(check: Option<&ReadinessCheck>, old: &[PortConfig], new: &[PortConfig]) -> bool {
     let probe = check.and_then(|check| check.probe.parse::<Probe>().ok());
-    probe.is_none_or(|probe| probe.port(old) == probe.port(new))
+    probe.is_none_or(|probe| probe.port_among(old) == probe.port_among(new))
 }
 
 /// The parts of a task's spec that a running task depends on.

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use crate::external::Server;
-use crate::readiness::Probe;
+use crate::probe::Probe;
 use crate::{
     ContainerSpec, ExternalBackend, ReadinessCheck, Service, ServiceSpec, Task, TaskSpec, labels,
 };
@@ -26,7 +25,7 @@ impl ServiceSpec {
             external_backend: backend.address.clone(),
             container: Some(ContainerSpec { labels, ..ContainerSpec::default() }),
             networks: self.networks().to_vec(),
-            readiness: backend.address.parse().ok().and_then(|server| self.check_of(server)),
+            readiness: self.check_of(backend),
             ..TaskSpec::default()
         }
     }
@@ -39,20 +38,19 @@ impl ServiceSpec {
     }
 
     /// A server's readiness check, with its port. Without one of the service, it is `tcp`.
-    fn check_of(&self, server: Server) -> Option<ReadinessCheck> {
-        let given = self.readiness().cloned().unwrap_or_default();
-        let probe = given.probe.parse().unwrap_or(Probe::Tcp(None));
+    fn check_of(&self, backend: &ExternalBackend) -> Option<ReadinessCheck> {
+        let (mut given, own_port) = (self.readiness().cloned().unwrap_or_default(), backend.port());
+        let probe = given.probe.parse().unwrap_or(Probe::tcp(None));
         // Unasked, a server's own port is not probed: it may be a UDP port.
-        let port = probe.port(self.ports()).or_else(|| self.readiness().and(server.port))?;
+        let port = probe.port_among(self.ports()).or_else(|| self.readiness().and(own_port))?;
         let is_target = match self.ports() {
-            [] => self.servers().any(|it| it.port == Some(port)),
+            [] => self.backends().iter().any(|it| it.port() == Some(port)),
             ports => ports.iter().any(|it| it.target_port == u32::from(port)),
         };
-        let port = server.port.filter(|_| is_target).unwrap_or(port);
-        let probe = match probe {
-            Probe::Tcp(_) => Probe::Tcp(Some(port)),
-            Probe::Http(_, path) => Probe::Http(port, path),
-        };
+        let probe = Probe { port: own_port.filter(|_| is_target).or(Some(port)), ..probe };
+        if given.host.is_empty() && probe.kind.has_host() {
+            given.host.clone_from(&backend.name);
+        }
         let period = |nanos| if nanos == 0 { CHECK_PERIOD_NS } else { nanos };
         Some(ReadinessCheck {
             probe: probe.to_string(),

@@ -15,6 +15,7 @@ pub(crate) mod members;
 pub(crate) mod options;
 pub(crate) mod ports;
 pub(crate) mod privileges;
+pub mod probe;
 pub mod readiness;
 pub mod schedule;
 pub mod template;

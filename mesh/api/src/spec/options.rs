@@ -59,12 +59,15 @@ options! {
     "--affinity-timeout", 5, balancing.affinity_timeout_ns, balancing::affinity_timeout;
     "--backend", 5, balancing.backends, external::list;
     "--outlier-ejection", 5, balancing.no_outlier_ejection, balancing::is_off;
+    "--on-unready", 6, balancing.resets_unready, external::resets;
     "--ready", 5, readiness.probe, readiness::probe;
     "--ready-failures", 5, readiness.failures, readiness::threshold;
     "--ready-successes", 5, readiness.successes, readiness::threshold;
     "--ready-interval", 5, readiness.interval_ns, readiness::period;
     "--ready-start-period", 5, readiness.start_period_ns, readiness::period;
     "--ready-timeout", 5, readiness.timeout_ns, readiness::period;
+    "--ready-host", 6, readiness.host, readiness::host;
+    "--ready-status", 6, readiness.statuses, readiness::statuses;
     "--scale-on", 5, autoscale.targets, autoscale::targets;
     "--replicas-min", 5, autoscale.min_replicas, autoscale::bound;
     "--replicas-max", 5, autoscale.max_replicas, autoscale::bound;

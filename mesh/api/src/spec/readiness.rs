@@ -1,87 +1,23 @@
 //! Readiness checks: their options, and what a task's status says about its traffic.
 
-use std::fmt;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
-use std::str::FromStr;
 use std::time::Duration;
 
 use crate::balancing::{InvalidBalancing, written};
+use crate::external::Location;
+use crate::probe::{Probe, Statuses};
 use crate::{
-    BackendState, PortConfig, Protocol, ReadinessCheck, RouteBackend, ServiceSpec, Task,
-    TaskCondition, TaskState, TaskStatus, duration,
+    BackendState, ReadinessCheck, RouteBackend, ServiceSpec, Task, TaskCondition, TaskState,
+    TaskStatus, duration,
 };
 
 const PERIODS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_hours(1);
 const THRESHOLDS: RangeInclusive<u32> = 1..=100;
-const PATH_BYTES: usize = 512;
 
 const DEFAULT_PERIOD: Duration = Duration::from_secs(1);
 const DEFAULT_START_PERIOD: Duration = Duration::from_mins(1);
 const DEFAULT_THRESHOLD: u32 = 2;
-
-/// What a check sends to a task.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Probe {
-    /// A TCP handshake, by default with the lowest target of the published TCP ports.
-    Tcp(Option<u16>),
-    /// A GET of this port and path, which must return a status from 200 to 399.
-    Http(u16, String),
-}
-
-impl FromStr for Probe {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        const FORMS: &str = "use tcp, tcp:PORT, http:PORT/PATH or none";
-        let port = |text: &str| {
-            let port = text.parse().ok().filter(|port| *port != 0);
-            port.ok_or_else(|| format!("the port must be a number from 1 to 65535: {FORMS}"))
-        };
-        match text.split_once(':') {
-            None if text == "tcp" => Ok(Self::Tcp(None)),
-            Some(("tcp", rest)) => port(rest).map(Some).map(Self::Tcp),
-            Some(("http", rest)) => {
-                let (number, path) = rest.split_once('/').unwrap_or((rest, ""));
-                let is_plain =
-                    |it: char| it.is_ascii_alphanumeric() || "-._~!$&'()*+,;=:@/?%".contains(it);
-                if path.len() >= PATH_BYTES {
-                    return Err(format!("the path must be at most {PATH_BYTES} bytes"));
-                }
-                if !path.chars().all(is_plain) {
-                    return Err("percent-encode the path, such as %20 for a space".to_owned());
-                }
-                Ok(Self::Http(port(number)?, format!("/{path}")))
-            }
-            Some(("https", _)) => Err(format!("checks do not use TLS: {FORMS}")),
-            _ => Err(FORMS.to_owned()),
-        }
-    }
-}
-
-impl fmt::Display for Probe {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(None) => write!(f, "tcp"),
-            Self::Tcp(Some(port)) => write!(f, "tcp:{port}"),
-            Self::Http(port, path) => write!(f, "http:{port}{path}"),
-        }
-    }
-}
-
-impl Probe {
-    /// The port to connect to, in a task with these published ports.
-    #[must_use]
-    pub fn port(&self, published: &[PortConfig]) -> Option<u16> {
-        match self {
-            Self::Tcp(Some(port)) | Self::Http(port, _) => Some(*port),
-            Self::Tcp(None) => {
-                // Clients may reorder the ports.
-                let tcp = published.iter().filter(|port| port.protocol() == Protocol::Tcp);
-                tcp.map(|port| port.target_port).min()?.try_into().ok()
-            }
-        }
-    }
-}
 
 /// Reads a probe; empty for `none`.
 ///
@@ -89,6 +25,31 @@ impl Probe {
 /// What is wrong with it.
 pub fn probe(text: &str) -> Result<String, String> {
     if text == "none" { Ok(String::new()) } else { Ok(text.parse::<Probe>()?.to_string()) }
+}
+
+/// Reads the host that a check names; empty for `none`.
+///
+/// # Errors
+/// It is neither a name nor an address.
+pub fn host(text: &str) -> Result<String, String> {
+    if text == "none" {
+        return Ok(String::new());
+    }
+    let is_address = text.parse::<IpAddr>().is_ok_and(|it| it.is_ipv4())
+        || text.parse::<SocketAddr>().is_ok() && !text.contains('%');
+    match text.parse() {
+        _ if is_address => Ok(text.to_owned()),
+        Ok(name @ Location::Name(..)) => Ok(name.to_string()),
+        _ => Err("use a host name with an optional port, such as shop.example.com, or none".into()),
+    }
+}
+
+/// Reads the statuses that pass; empty for `none`.
+///
+/// # Errors
+/// What is wrong with them.
+pub fn statuses(text: &str) -> Result<String, String> {
+    if text == "none" { Ok(String::new()) } else { Ok(text.parse::<Statuses>()?.to_string()) }
 }
 
 /// Reads an interval, a timeout or a start period, in nanoseconds.
@@ -125,12 +86,16 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
     let Some(check) = spec.readiness() else { return Ok(()) };
     let period = |nanos| (nanos != 0).then(|| checked_period(nanos).map(drop));
     let threshold = |count| (count != 0).then(|| checked_threshold(count).map(drop));
+    let text =
+        |it: &str, read: fn(&str) -> Result<_, _>| (!it.is_empty()).then(|| read(it).map(drop));
     for (flag, given) in [
         ("--ready-interval", period(check.interval_ns)),
         ("--ready-timeout", period(check.timeout_ns)),
         ("--ready-start-period", period(check.start_period_ns)),
         ("--ready-failures", threshold(check.failures)),
         ("--ready-successes", threshold(check.successes)),
+        ("--ready-host", text(&check.host, host)),
+        ("--ready-status", text(&check.statuses, statuses)),
     ] {
         let why = match given {
             Some(Err(why)) => why,
@@ -140,9 +105,17 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
         return Err(InvalidBalancing::Value(flag, why));
     }
     let invalid = |why| InvalidBalancing::Value("--ready", why);
-    if check.probe.parse::<Probe>().map_err(invalid)?.port(spec.ports()).is_none()
-        && !spec.has_only_servers_with_ports()
-    {
+    let probe = check.probe.parse::<Probe>().map_err(invalid)?;
+    if !check.host.is_empty() && !probe.kind.has_host() {
+        return Err(InvalidBalancing::Conflict("--ready-host", "a tcp, dns or udp check"));
+    }
+    if !check.statuses.is_empty() && !probe.kind.is_http() {
+        return Err(InvalidBalancing::Conflict(
+            "--ready-status",
+            "a check other than http or https",
+        ));
+    }
+    if probe.port_among(spec.ports()).is_none() && !spec.has_only_servers_with_ports() {
         return Err(invalid("the service publishes no TCP port: specify one, as in tcp:80".into()));
     }
     if spec.mode().is_job() {
@@ -179,18 +152,21 @@ impl ReadinessCheck {
         }
     }
 
-    /// All options with their defaults, by the names of their flags.
+    /// The options by the names of their flags, with the defaults of those that all checks have.
     #[must_use]
-    pub fn options(&self) -> [(String, String); 6] {
-        [
+    pub fn options(&self) -> Vec<(String, String)> {
+        let all = [
             ("ready", self.probe.clone()),
             ("ready-interval", written(self.interval())),
             ("ready-timeout", written(self.timeout())),
             ("ready-start-period", written(self.start_period())),
             ("ready-failures", self.threshold(false).to_string()),
             ("ready-successes", self.threshold(true).to_string()),
-        ]
-        .map(|(name, value)| (name.to_owned(), value))
+            ("ready-host", self.host.clone()),
+            ("ready-status", self.statuses.clone()),
+        ];
+        let set = all.into_iter().filter(|(_, value)| !value.is_empty());
+        set.map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
 
@@ -279,27 +255,6 @@ mod tests {
     use crate::{ServiceMode, labels};
 
     #[test]
-    fn a_probe_is_read_as_it_is_shown_and_others_are_refused_with_the_cause() {
-        for text in ["tcp", "tcp:5432", "http:80/", "http:8000/healthz?deep=1&a=%20"] {
-            assert_eq!(probe(text).as_deref(), Ok(text));
-        }
-        assert_eq!(["http:80", "none"].map(probe), [Ok("http:80/".into()), Ok(String::new())]);
-        for (text, cause) in [
-            ("", "use tcp,"),
-            ("udp:53", "use tcp,"),
-            ("tcp:0", "the port"),
-            ("tcp:65536", "the port"),
-            ("http://example.org/", "the port"),
-            ("https:443/", "TLS"),
-            ("http:80/a b", "percent-encode"),
-            ("http:80/\r\nHost: other", "percent-encode"),
-            (&format!("http:80/{}", "a".repeat(512)), "512 bytes"),
-        ] {
-            assert!(probe(text).is_err_and(|why| why.contains(cause)), "{text}");
-        }
-    }
-
-    #[test]
     fn labels_set_the_options_and_those_without_effect_are_refused() {
         let checked = |mode: ServiceMode, options: &[(&str, &str)]| {
             let labels = options.iter().map(|(key, it)| (format!("shoal.{key}"), (*it).into()));
@@ -310,19 +265,27 @@ mod tests {
             Ok::<_, String>(spec)
         };
         let all = [
-            ("ready", "tcp:80"),
+            ("ready", "https:443/"),
             ("ready-interval", "2s"),
             ("ready-timeout", "500ms"),
             ("ready-start-period", "5m"),
             ("ready-failures", "3"),
             ("ready-successes", "1"),
+            ("ready-host", "shop.example.com:8443"),
+            ("ready-status", "200,401-403"),
         ];
         let stored = checked(ServiceMode::Global, &all).unwrap();
         assert_eq!(stored.readiness().unwrap().options(), all.map(|(a, b)| (a.into(), b.into())));
         let mut bare = ServiceSpec { labels: [].into(), ..stored.clone() };
         labels::apply(&mut bare, Some(&stored)).unwrap();
         assert_eq!(bare.readiness(), None);
+        for option in [all[6], all[7]] {
+            let refusal = checked(ServiceMode::Global, &[("ready", "tcp:80"), option]).unwrap_err();
+            assert!(refusal.contains("cannot be used with"), "{refusal}");
+        }
         for (mode, option, cause) in [
+            (ServiceMode::Global, all[6], "without --ready"),
+            (ServiceMode::Global, ("ready-host", "a\r\nb: c"), "a host name"),
             (ServiceMode::GlobalJob, all[0], "a job"),
             (ServiceMode::Global, all[1], "without --ready"),
             (ServiceMode::Global, ("ready", "tcp"), "publishes no TCP port"),

@@ -200,7 +200,7 @@ impl Routes {
                 deny_from: endpoint.map_or_else(Vec::new, |endpoint| endpoint.deny_from.clone()),
                 rate_limit: endpoint.map_or(0, |endpoint| endpoint.rate_limit),
                 client_rate_limit: endpoint.map_or(0, |endpoint| endpoint.client_rate_limit),
-                balancing: service.spec.as_ref().and_then(|spec| spec.balancing.clone()),
+                balancing: service.routed_balancing(),
             };
             (service.number, route)
         });
@@ -249,7 +249,7 @@ impl Routes {
                 address: bare(&virtual_ip.address),
                 name: service.name().to_owned(),
                 places,
-                balancing: service.spec.as_ref().and_then(|spec| spec.balancing.clone()),
+                balancing: service.routed_balancing(),
             };
             Some((virtual_ip.number, route))
         };

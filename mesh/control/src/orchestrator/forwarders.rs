@@ -131,15 +131,25 @@ fn reconcile(draft: &mut Draft<'_>, ids: &mut IdSource, service: &Service) -> Op
     for task in all.iter().filter(|task| is_wanted(task)) {
         by_backend.entry(task.external_backend()?).or_default().push(task);
     }
-    let nodes =
-        nodes_of(draft, service, &by_backend.values().flatten().map(|it| &*it.node_id).collect());
-    let mut pass = Pass { draft, ids, service, spec, nodes, next: None };
+    let servers = service.servers();
+    let holders = by_backend.values().flatten().map(|it| &*it.node_id).collect();
+    let nodes = nodes_of(draft, spec, &service.id, servers.len(), &holders);
+    let mut pass = Pass { draft, ids, service, spec, servers: &servers, nodes, next: None };
     let mut is_served = spec.backends().iter().all(|it| it.weight == 0);
-    for backend in spec.backends() {
+    let (mut has_standby, mut is_unchecked) = (false, false);
+    for backend in &servers {
         let tasks = by_backend.remove(&*backend.address).unwrap_or_default();
-        is_served |= backend.weight != 0 && tasks.iter().any(|it| is_ready(it));
+        let serves = backend.weight != 0 && tasks.iter().any(|it| is_ready(it));
+        if backend.standby == 0 {
+            is_served |= serves;
+            is_unchecked |= !tasks.iter().any(|it| it.is_up());
+        } else {
+            has_standby |= serves;
+        }
         pass.keep(backend, &tasks);
     }
+    // A standby must not get the connections of the moment in which the primary is replaced.
+    is_served |= has_standby && !is_unchecked && service.unresolved_names().next().is_none();
     let removed = by_backend.into_values().flatten().filter(|it| is_served || !is_ready(it));
     let draining = all.iter().filter(|it| !is_wanted(it) && !it.state().is_terminal());
     removed.chain(draining.map(|it| &**it)).for_each(|task| pass.drain(task));
@@ -150,19 +160,24 @@ fn is_ready(forwarder: &Task) -> bool {
     forwarder.state() == TaskState::Running && !forwarder.is_not_ready()
 }
 
-fn nodes_max(spec: &ServiceSpec) -> usize {
+fn nodes_max(spec: &ServiceSpec, servers: usize) -> usize {
     let has_overlay = spec.networks().iter().any(|it| !it.is_bridge());
-    let affordable = ADDRESSES_MAX.checked_div(spec.backends().len()).filter(|_| has_overlay);
+    let affordable = ADDRESSES_MAX.checked_div(servers).filter(|_| has_overlay);
     affordable.unwrap_or(NODES_MAX).clamp(2, NODES_MAX)
 }
 
 /// The nodes that keep their forwarders, each with whether it takes new ones.
 ///
 /// * `holders` - those that have some.
-fn nodes_of(store: &Store, service: &Service, holders: &BTreeSet<&str>) -> BTreeMap<Id, bool> {
+fn nodes_of(
+    store: &Store,
+    spec: &ServiceSpec,
+    service_id: &str,
+    servers: usize,
+    holders: &BTreeSet<&str>,
+) -> BTreeMap<Id, bool> {
     let (mut chosen, mut others, mut count) = (BTreeMap::new(), Vec::new(), 0);
-    let constraints = service.spec.as_ref().map(ServiceSpec::constraints).unwrap_or_default();
-    let max = service.spec.as_ref().map_or(NODES_MAX, nodes_max);
+    let (constraints, max) = (spec.constraints(), nodes_max(spec, servers));
     for node in store.nodes() {
         let fit = Fit::of_forwarder(constraints, node);
         let takes = fit == Fit::Takes && node.state() == NodeState::Ready;
@@ -175,7 +190,7 @@ fn nodes_of(store: &Store, service: &Service, holders: &BTreeSet<&str>) -> BTree
         }
     }
     // Each service has its own order.
-    others.sort_by_cached_key(|node| digest64(&format!("{}{}", &**node, service.id)));
+    others.sort_by_cached_key(|node| digest64(&format!("{}{service_id}", &**node)));
     chosen.extend(others.into_iter().take(max - count).map(|it| (it, true)));
     chosen
 }
@@ -185,6 +200,7 @@ struct Pass<'p, 'd> {
     ids: &'p mut IdSource,
     service: &'p Service,
     spec: &'p ServiceSpec,
+    servers: &'p [ExternalBackend],
     nodes: BTreeMap<Id, bool>,
     next: Option<Timestamp>,
 }
@@ -244,7 +260,7 @@ impl Pass<'_, '_> {
         let spec = self.spec;
         let fits = |node: &Arc<Node>| Fit::of_forwarder(spec.constraints(), node) != Fit::Refuses;
         let is_replaced = self.draft.node(&task.node_id).is_some_and(fits)
-            && spec.backends().iter().any(|it| task.external_backend() == Some(&it.address))
+            && self.servers.iter().any(|it| task.external_backend() == Some(&it.address))
             && task.spec.iter().flat_map(|it| &it.networks).all(|it| spec.networks().contains(it));
         let least = if is_replaced { REPLACED_TIMEOUT } else { Duration::ZERO };
         stop(self.draft, task, TaskState::Shutdown, spec.drain_timeout().max(least));

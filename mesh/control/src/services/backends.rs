@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use shoal_api::balancing::InvalidBalancing;
 use shoal_api::external::Server;
 use shoal_api::validate::Invalid;
-use shoal_api::{Node, PortConfig, Protocol, ServiceSpec};
+use shoal_api::{ExternalBackend, Node, PortConfig, Protocol, ServiceSpec};
 
 use crate::encryption::reserved_ports;
 use crate::ipam::ports::health_port;
@@ -17,20 +17,23 @@ type Own<'a> = (&'a str, &'a [PortConfig]);
 /// A server on a node's host is a backend like any other, unless its port is the cluster's.
 pub(super) fn check(store: &Store, spec: &ServiceSpec, own: Own<'_>) -> Result<(), Invalid> {
     let mut servers = spec.backends().iter().filter_map(|it| it.address.parse().ok());
-    let why = servers.find_map(|server| conflict(store, server, own));
+    let is_portless = |it: &&ExternalBackend| it.port().is_none() && own.1.is_empty();
+    let portless =
+        spec.backends().iter().find(is_portless).map(|ExternalBackend { address, .. }| {
+            format!(
+                "no port of {address} would be reachable: write it as IP:PORT or NAME:PORT, or \
+                 publish its ports"
+            )
+        });
+    let why = servers.find_map(|server| conflict(store, server, own)).or(portless);
     why.map_or(Ok(()), |why| Err(InvalidBalancing::Value("--backend", why).into()))
 }
 
-fn conflict(store: &Store, server: Server, own: Own<'_>) -> Option<String> {
+pub(super) fn conflict(store: &Store, server: Server, own: Own<'_>) -> Option<String> {
     let ip = server.ip;
     if store.addresses().any(|address| address.ips().any(|it| it == ip)) {
         return Some(format!(
             "{ip} is a floating IP of this cluster: use the server's own address"
-        ));
-    }
-    if server.port.is_none() && own.1.is_empty() {
-        return Some(format!(
-            "no port of {ip} would be reachable: write it as IP:PORT, or publish its ports"
         ));
     }
     let mut targets = server.targets(own.1);

@@ -6,6 +6,7 @@
 //!
 //! Source: `SwarmKit`, manager/controlapi/service.go.
 
+pub(crate) mod backend_names;
 mod backends;
 mod rollback_target;
 mod unfinished;
@@ -139,7 +140,7 @@ pub(crate) fn update(
     }
     let virtual_ips = networks::renew(draft, &spec, &service.virtual_ips)?;
     let ports = ports.take_over(draft, &service.id);
-    draft.rewrite(Service {
+    let updated = Service {
         spec_version: if stands { service.spec_version } else { service.spec_version + 1 },
         update_status,
         job_status: job_status(draft, Some(&service), &spec, request.rollback),
@@ -148,7 +149,9 @@ pub(crate) fn update(
         ports,
         virtual_ips,
         ..service
-    });
+    };
+    let resolved_names = backend_names::kept(draft, &updated);
+    draft.rewrite(Service { resolved_names, ..updated });
     Ok(WriteAnswer::Service(id))
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use shoal_api::{NodeAvailability, ServiceSpec, Task, TaskState, external};
 
 use super::{Bed, spec};
+use crate::control::Input;
 use crate::service_status::service_statuses;
 
 fn set(spec: &mut ServiceSpec, backends: &str) {
@@ -126,4 +127,65 @@ fn a_constraint_that_no_node_meets_stops_no_forwarder() {
     })
     .unwrap();
     assert_eq!(forwarders(&bed), before);
+}
+
+#[test]
+fn a_name_has_forwarders_for_its_usable_addresses_and_keeps_them_while_dns_fails() {
+    let mut bed = bed(1, 0);
+    bed.update("web", |spec| set(spec, "db.example.com")).unwrap();
+    let mut resolve = |lookup: Result<&[&str], &str>| {
+        let ips = |ips: &[&str]| ips.iter().map(|ip| ip.parse().unwrap()).collect();
+        let (service_id, name) = (bed.service("web").id, "db.example.com".to_owned());
+        let lookup = lookup.map(ips).map_err(str::to_owned);
+        bed.step(vec![Input::Resolved { service_id, name, lookup }]);
+        bed.run_all("web");
+        let mut names = Vec::from_iter(forwarders(&bed).iter().map(Task::name));
+        names.sort();
+        (names.join(" "), Vec::from_iter(bed.service("web").name_problems()).concat())
+    };
+    // The former backends serve until another is ready.
+    let (names, problem) = resolve(Err("no such name"));
+    assert_eq!((&*names, problem.contains("no such name")), ("web.192.0.2.5 web.192.0.2.6", true));
+    let found = resolve(Ok(&["192.0.2.8", "2001:db8::7", "192.0.2.7"]));
+    assert_eq!(found, ("web.192.0.2.7 web.192.0.2.8".into(), String::new()));
+    assert_eq!(resolve(Err("timeout")).0, found.0);
+    for (ip, cause) in [("127.0.0.1", "loopback"), ("100.100.100.200", "metadata")] {
+        let (names, problem) = resolve(Ok(&[ip, "192.0.2.8"]));
+        assert_eq!((&*names, problem.contains(cause)), ("web.192.0.2.8", true), "{problem}");
+    }
+    assert_eq!(resolve(Ok(&["2001:db8::7"])).0, "web.2001:db8::7");
+    bed.update("web", |spec| set(spec, "192.0.2.5")).unwrap();
+    assert!(bed.service("web").resolved_names.is_empty());
+}
+
+#[test]
+fn a_replaced_primary_serves_until_its_successor_is_checked_although_a_standby_is_ready() {
+    let mut bed = bed(1, 0);
+    bed.update("web", |spec| set(spec, "192.0.2.7 192.0.2.6,standby")).unwrap();
+    assert_eq!(forwarders(&bed).len(), 3);
+    bed.run_all("web");
+    assert_eq!(forwarders(&bed).len(), 2);
+}
+
+#[test]
+fn a_names_addresses_get_only_the_free_places_and_no_port_of_the_cluster() {
+    let mut bed = bed(1, 0);
+    bed.update("web", |spec| set(spec, "192.0.2.5 many.example.com:81")).unwrap();
+    let resolve = |bed: &mut Bed, ips| {
+        let (service_id, name) = (bed.service("web").id, "many.example.com".to_owned());
+        bed.step(vec![Input::Resolved { service_id, name, lookup: Ok(ips) }]);
+    };
+    let found = |bed: &Bed| {
+        let service = bed.service("web");
+        (service.servers().len(), Vec::from_iter(service.name_problems()).concat())
+    };
+    resolve(&mut bed, (1..=70).map(|host| [192, 0, 1, host].into()).collect());
+    let (count, problem) = found(&bed);
+    assert_eq!((count, problem.contains("192.0.1.64 is left out")), (64, true), "{problem}");
+    let node = bed.store.nodes().next().unwrap().data_path_addr.parse().unwrap();
+    resolve(&mut bed, vec![node]);
+    assert_eq!(found(&bed), (2, String::new()));
+    bed.update("web", |spec| set(spec, "192.0.2.5 many.example.com:8080")).unwrap();
+    let (count, problem) = found(&bed);
+    assert_eq!((count, problem.contains("a published port")), (1, true), "{problem}");
 }

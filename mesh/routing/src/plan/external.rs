@@ -3,16 +3,41 @@
 //! Its own, which saves a hop. If that fails its check or runs short of SNAT ports, or the node has
 //! none, it uses another node's. So a backend is out only when no node reaches it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::balancing::{DEFAULT_WEIGHT, SLOW_START_STEPS};
 use shoal_api::{BackendState, Balancing};
 
 use super::state::State;
-use crate::local_view::Condition;
+use crate::local_view::{Condition, LocalView};
 use crate::ring::{ExternalShare, Member, Policy, mix};
 
 impl State {
+    /// Lets a server's refusal of one node's check count for all its forwarders that do not pass
+    /// theirs. One that only cannot tell, because it has timed out, drains or has lost its daemon,
+    /// would otherwise be the last resort, and lead clients to that server.
+    pub(super) fn share_refusals(&self, view: &mut LocalView) {
+        let silent = BTreeSet::from_iter(view.silent().map(u32::from));
+        let ended = view.backends.iter().filter(|(_, it)| **it == Condition::Ended);
+        let refusing: BTreeSet<_> = ended
+            .filter_map(|(number, _)| self.backends.get(number))
+            // Nobody withdraws the last report of a node that has died.
+            .filter(|it| !it.external_backend.is_empty() && !silent.contains(&it.node))
+            .map(|it| (it.service, &it.external_backend))
+            .collect();
+        if refusing.is_empty() {
+            return;
+        }
+        for (number, it) in &self.backends {
+            let passes = it.ring_state() == BackendState::Active
+                && view.backends.get(number) < Some(&Condition::NotReady)
+                && !silent.contains(&it.node);
+            if !passes && refusing.contains(&(it.service, &it.external_backend)) {
+                view.backends.insert(*number, Condition::Ended);
+            }
+        }
+    }
+
     /// Adds a ring's forwarders to its policy.
     pub(super) fn plan_external(
         &self,

@@ -208,6 +208,12 @@ impl State {
         self.services.values()
     }
 
+    /// The one of them whose ring has this number.
+    #[must_use]
+    pub fn service(&self, ring: u32) -> Option<&RouteService> {
+        self.services.get(&ring)
+    }
+
     /// The virtual IPs of all services.
     pub fn virtual_ips(&self) -> impl Iterator<Item = &RouteVirtualIp> {
         self.virtual_ips.values()
@@ -258,7 +264,7 @@ impl State {
         self.problems.clear();
         let (node, nodes) = self.plan_nodes(node_id);
         let (backends, mut members) = self.plan_backends(&nodes);
-        let view = self.view_with_outages();
+        let view = self.view_with_outages(node);
         self.silent = view.silent().collect();
         let mut unreached = BTreeMap::new();
         for (number, ring) in &mut members {
@@ -295,6 +301,7 @@ impl State {
         }
         self.rings.retain(|number, _| plan.rings.contains_key(number));
         self.named.clone_from(&plan.backends);
+        self.unreached = unreached;
         plan
     }
 

@@ -18,31 +18,42 @@ pub(super) fn is_down(backend: &RouteBackend) -> bool {
 }
 
 /// What the managers alone can say against a backend.
-fn assigned_condition(backend: &RouteBackend) -> Option<Condition> {
-    let was_never_ready = backend.not_ready && backend.state() == BackendState::Starting;
+///
+/// * `own` - this node's number.
+fn assigned_condition(backend: &RouteBackend, own: u16, state: &State) -> Option<Condition> {
+    // The node has its own forwarders' results first hand, and a standby must not need a manager
+    // to become the primary.
+    let is_own_forwarder = !backend.external_backend.is_empty() && backend.node == u32::from(own);
+    let was_never_ready =
+        backend.not_ready && backend.state() == BackendState::Starting && !is_own_forwarder;
     match was_never_ready {
         _ if backend.drained && !backend.external_backend.is_empty() && !backend.not_ready => {
-            Some(Condition::Standby)
+            Some(Condition::Standby(u8::MAX))
         }
         _ if backend.drained => Some(Condition::Drained),
         true if backend.keeps_place || backend.canary => Some(Condition::Unproven),
         true => Some(Condition::NotReady),
-        false => None,
+        false if backend.external_backend.is_empty() => None,
+        false => {
+            let rank = state.balancing(backend.service)?.standby_rank(&backend.external_backend)?;
+            u8::try_from(rank).ok().map(Condition::Standby)
+        }
     }
 }
 
 impl State {
     /// The local view, with the nodes and backends that the managers have taken out.
-    pub(super) fn view_with_outages(&self) -> LocalView {
+    pub(super) fn view_with_outages(&self, own: u16) -> LocalView {
         let mut view = self.local_view.clone();
         let down = self.backends.values().filter(|backend| is_down(backend));
         view.nodes.extend(down.filter_map(|it| Some((u16::try_from(it.node).ok()?, Reach::Down))));
         for (number, backend) in &self.backends {
-            if let Some(assigned) = assigned_condition(backend) {
+            if let Some(assigned) = assigned_condition(backend, own, self) {
                 let known = view.backends.entry(*number).or_insert(assigned);
                 *known = assigned.max(*known);
             }
         }
+        self.share_refusals(&mut view);
         view
     }
 

@@ -12,7 +12,7 @@ use super::cached_ring::Ring;
 use super::denied::Denied;
 use super::former::Former;
 use super::problem::Problem;
-use crate::local_view::{LocalView, Unhealthy};
+use crate::local_view::{LocalView, Reach, Unhealthy};
 use crate::names::Names;
 
 /// The node's assignments, by number.
@@ -44,6 +44,8 @@ pub struct State {
     pub(super) local_view: LocalView,
     /// The nodes that the last plan took for silent or down.
     pub(super) silent: BTreeSet<u16>,
+    /// The rings of the last plan whose best backend is not reached as it should be.
+    pub(super) unreached: BTreeMap<u32, Reach>,
     /// By service id.
     pub(super) local_budgets: BTreeMap<String, u32>,
     /// Why the last plan has no health endpoint.

@@ -57,7 +57,19 @@ fn requests() -> Vec<Case> {
             .is(Verdict::neighbour(UPLINK), Reason::TcProbeAnswered)
             .becomes(&datagram(HERE, THERE, RESPONSE, &body(1)))
     };
+    let with_checks = |name, digest: u32, checked_at| {
+        let digests = [7, digest].map(u32::to_be_bytes).concat();
+        let body = |is_response| [payload(is_response, 3, 1), digests.clone()].concat();
+        tc(name, &from_there(REQUEST, &body(0)))
+            .when(|world| (world.config.checks_digest, world.config.checked_at) = (9, checked_at))
+            .is(Verdict::neighbour(UPLINK), Reason::TcProbeAnswered)
+            .becomes(&datagram(HERE, THERE, RESPONSE, &body(1)))
+    };
     vec![
+        with_checks("a probe with other check results is noted without a daemon", 8, NOW - 4)
+            .stores(0, NOW.into()),
+        with_checks("but not while the daemon checks by itself", 8, NOW - 3),
+        with_checks("nor one with the same results", 9, NOW - 4),
         with_digest("a probe with other routes is noted", 8).stores(0, NOW.into()),
         with_digest("one with the same is not", 7),
         with_digest("nor is that of a node without a manager", 0),

@@ -20,6 +20,10 @@ impl ExternalTables for Memory<'_> {
             .and_modify(|it| it.traffic[side as usize] = add);
     }
 
+    fn note_unreachable(&self, task: TaskKey, port: u16) {
+        self.external.borrow_mut().unreachable.insert(task, port);
+    }
+
     fn binding_key(&self, flow: &FlowKey) -> Option<&SnatKey> {
         Some(leak(*self.external.borrow().keys.get(flow)?))
     }

@@ -36,8 +36,13 @@ impl Loaded {
             forwarder.traffic =
                 [0, 1].map(|side| sum(cpus.iter().map(|it| &it.traffic[side])).unwrap_or_default());
         }
+        let map = self.ebpf.map_mut(maps::UNREACHABLE).context(maps::UNREACHABLE)?;
+        let mut map = HashMap::<_, TaskKey, u16>::try_from(map)?;
+        let unreachable: BTreeMap<_, _> = map.iter().collect::<Result<_, _>>()?;
+        unreachable.keys().try_for_each(|task| map.remove(task))?;
         Ok(Tables {
             forwarders,
+            unreachable,
             bindings: self.entries(maps::BINDINGS)?,
             keys: self.entries(maps::BINDING_KEYS)?,
         })

@@ -39,7 +39,7 @@ pub use self::outputs::Health;
 use self::outputs::Outputs;
 use self::owner::Owner;
 pub(crate) use self::owner::Setup;
-pub(crate) use self::routes::Routes;
+pub(crate) use self::routes::{Forwarding, Routes};
 use crate::traces::{self, TraceItem};
 
 /// Commands that may wait; more senders than that wait themselves.
@@ -59,6 +59,8 @@ pub struct DataplaneClient {
     pub(crate) report: watch::Receiver<KernelReport>,
     /// The routes of the applied plan, as far as probes need them.
     pub(crate) routes: watch::Receiver<Arc<Routes>>,
+    /// See [`State::checks_digest`](shoal_routing::State::checks_digest); 0 before the first plan.
+    pub(crate) checks: watch::Receiver<u32>,
     /// How this node responds to health checks.
     pub(crate) health: watch::Receiver<Health>,
     /// It changes when running tasks must be attached again, for another MTU.
@@ -80,6 +82,7 @@ impl DataplaneClient {
             nodes: outputs.nodes.subscribe(),
             report: outputs.report.subscribe(),
             routes: outputs.routes.subscribe(),
+            checks: outputs.checks.subscribe(),
             health: outputs.health.subscribe(),
             task_paths: outputs.task_paths.subscribe(),
             wireguard: driver.handles().wireguard,

@@ -26,6 +26,7 @@ pub struct Health {
 #[derive(Default)]
 pub(super) struct Outputs {
     pub(super) held: watch::Sender<u64>,
+    pub(super) checks: watch::Sender<u32>,
     pub(super) names: watch::Sender<Names>,
     pub(super) nodes: watch::Sender<Nodes>,
     pub(super) report: watch::Sender<KernelReport>,

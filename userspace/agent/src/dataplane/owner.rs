@@ -378,6 +378,7 @@ impl Owner {
                 self.outputs.names.send_replace(self.state.names().clone());
                 publish(&self.outputs.nodes, self.others());
                 publish(&self.outputs.task_paths, plan.encryption.task_paths());
+                publish(&self.outputs.checks, self.state.checks_digest());
                 self.refusal = None;
                 // Before the index: whoever hears of that hears of this.
                 self.publish_report();

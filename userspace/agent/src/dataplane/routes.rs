@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use shoal_api::{Affinity, BackendState, Balancing, EncryptionPhase, RouteBackend};
+use shoal_api::{Affinity, BackendState, Balancing, EncryptionPhase, PortConfig, RouteBackend};
 use shoal_routing::{Condition, State};
 
 use super::frontends::Frontends;
@@ -36,6 +36,8 @@ pub(crate) struct Routes {
     pub(crate) siblings: BTreeMap<u32, Vec<(u32, u16)>>,
     /// The forwarders of each external backend of each ring, with their nodes.
     forwarders: Vec<Vec<(u32, u16)>>,
+    /// This node's forwarders, by task id.
+    pub(crate) own_forwarders: BTreeMap<String, Forwarding>,
     /// For the flow log.
     pub(crate) frontends: Frontends,
 }
@@ -47,6 +49,19 @@ pub(crate) struct Ejectable {
     pub(crate) backend: u32,
     /// It is a canary whose failed connections the leader counts, which an ejection would hide.
     pub(crate) is_on_trial: bool,
+}
+
+/// What the routes say about one of this node's forwarders.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Forwarding {
+    /// Its service's published ports. The forwarder's task has those of its creation.
+    pub(crate) ports: Vec<PortConfig>,
+    /// Whether its backend is one of the service's, and is not drained.
+    pub(crate) is_wanted: bool,
+    /// The service has `--on-unready reset`.
+    pub(crate) resets_unready: bool,
+    /// The backend numbers of the other nodes' forwarders for the same server.
+    pub(crate) remote: Vec<u32>,
 }
 
 /// Another node.
@@ -95,6 +110,7 @@ impl Routes {
             if node == routes.own {
                 let own = (backend.task_id.clone(), backend.ring_state());
                 routes.own_backends.insert(backend.number, own);
+                routes.note_forwarder(backend, state);
                 routes.note_ejectable(backend, state.balancing(backend.service));
                 routes.sticky.extend(sticky.get(&backend.service).map(|_| backend.task_id.clone()));
             } else if backend.may_serve() {
@@ -102,6 +118,7 @@ impl Routes {
             }
         }
         routes.forwarders = forwarders.into_values().collect();
+        routes.note_remote_forwarders();
         // Other nodes' forwarders get those nodes' traffic, which may be none.
         let own = u32::from(routes.own);
         let compares = |it: &RouteBackend| it.external_backend.is_empty() || it.node == own;
@@ -112,6 +129,31 @@ impl Routes {
             }
         }
         routes
+    }
+
+    fn note_forwarder(&mut self, backend: &RouteBackend, state: &State) {
+        if backend.external_backend.is_empty() {
+            return;
+        }
+        // It has a route for each of its networks.
+        let forwarding = self.own_forwarders.entry(backend.task_id.clone()).or_default();
+        forwarding.is_wanted = backend.state() != BackendState::Draining && !backend.drained;
+        forwarding.resets_unready =
+            state.balancing(backend.service).is_some_and(|it| it.resets_unready);
+        if let Some(service) = state.service(backend.service) {
+            forwarding.ports = [&service.ports[..], &service.bound_ports].concat();
+        }
+    }
+
+    fn note_remote_forwarders(&mut self) {
+        for all in &self.forwarders {
+            let remote =
+                all.iter().filter(|(_, node)| *node != self.own).map(|(number, _)| *number);
+            for (task, _) in all.iter().filter_map(|(number, _)| self.own_backends.get(number)) {
+                let own = self.own_forwarders.get_mut(task).into_iter();
+                own.for_each(|forwarding| forwarding.remote.extend(remote.clone()));
+            }
+        }
     }
 
     fn note_ejectable(&mut self, backend: &RouteBackend, policy: Option<&Balancing>) {
@@ -138,10 +180,15 @@ impl Routes {
             Some(task) => tasks.get(task),
             None => reported.get(backend),
         };
-        let fails = Some(&Condition::NotReady);
-        let failing =
-            self.forwarders.iter().filter(|all| all.iter().any(|it| condition(it) == fails));
-        failing.flatten().filter(|it| it.1 != self.own && condition(it) < fails).copied().collect()
+        let fails = |it| {
+            matches!(
+                condition(it),
+                Some(Condition::NotReady | Condition::Closed | Condition::Ended)
+            )
+        };
+        let failing = self.forwarders.iter().filter(|all| all.iter().any(fails));
+        let is_ready = |it| condition(it) < Some(&Condition::NotReady);
+        failing.flatten().filter(|it| it.1 != self.own && is_ready(it)).copied().collect()
     }
 
     /// The id of the task of one of this node's backends.
@@ -149,9 +196,14 @@ impl Routes {
         self.own_backends.get(&backend).map(|(task, _)| task.as_str())
     }
 
-    /// This node's backends that get new connections by the routes, and should not.
+    /// This node's backends that get new connections by the routes, and should not. A draining
+    /// forwarder would get them as a last resort, although its server refuses its check.
     pub(crate) fn own_conditions(&self, tasks: &ByTask) -> BTreeMap<u32, Condition> {
-        let active = self.own_backends.iter().filter(|(_, (_, it))| *it == BackendState::Active);
+        let refuses = |task| {
+            self.own_forwarders.contains_key(task) && tasks.get(task) == Some(&Condition::Ended)
+        };
+        let own = self.own_backends.iter();
+        let active = own.filter(|(_, (task, it))| *it == BackendState::Active || refuses(task));
         active.filter_map(|(number, (task, _))| Some((*number, *tasks.get(task)?))).collect()
     }
 

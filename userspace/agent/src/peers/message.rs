@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use shoal_routing::Condition;
 use shoal_routing::datagram::Datagram;
+use shoal_routing::driver::Digests;
 use shoal_routing::driver::probe::KIND_REACHABILITY;
 use shoal_routing::outlier::{Symptoms, Tally};
 
@@ -27,8 +28,8 @@ pub(super) const QUERIED_MAX: usize = 256;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
     /// Asks whether a node's host is up. Its kernel responds; the daemon only gets those that came
-    /// by an interface without the programs. `digest` is that of the sender's routes, or 0.
-    Probe { round: u64, node: u16, digest: u32 },
+    /// by an interface without the programs. `digests` are the sender's.
+    Probe { round: u64, node: u16, digests: Digests },
     /// The response.
     Alive { round: u64, node: u16 },
     /// Asks the receiver to find out by itself how a node is: to probe it, or to query it if that
@@ -52,8 +53,9 @@ impl Message {
 
     pub(super) fn as_datagram<T>(&self, take: impl FnOnce(Datagram<'_>) -> T) -> T {
         let (is_response, kind, round, body) = match self {
-            Self::Probe { round, node, digest } => {
-                let body = [&node.to_be_bytes()[..], &digest.to_be_bytes()].concat();
+            Self::Probe { round, node, digests: Digests { routes, checks } } => {
+                let body = [&node.to_be_bytes()[..], &routes.to_be_bytes(), &checks.to_be_bytes()]
+                    .concat();
                 (false, KIND_REACHABILITY, *round, body)
             }
             Self::Alive { round, node } => {
@@ -68,7 +70,7 @@ impl Message {
                 let conditions = conditions.iter().map(|condition| match condition {
                     None => 0,
                     Some(Condition::Ejected) => 1,
-                    Some(Condition::Draining | Condition::Drained | Condition::Standby) => 2,
+                    Some(Condition::Draining | Condition::Drained | Condition::Standby(_)) => 2,
                     Some(Condition::Ended) => 3,
                     Some(Condition::Closed) => 4,
                     Some(Condition::NotReady | Condition::Unproven) => 5,
@@ -95,8 +97,10 @@ impl Message {
         let node = body.first_chunk().copied().map(u16::from_be_bytes);
         Some(match (kind, is_response) {
             (KIND_REACHABILITY, false) => {
-                let digest = body.get(2..)?.first_chunk().copied().map_or(0, u32::from_be_bytes);
-                Self::Probe { round, node: node?, digest }
+                let words = body.get(2..)?.as_chunks().0;
+                let [routes, checks] =
+                    [0, 1].map(|at| words.get(at).copied().map_or(0, u32::from_be_bytes));
+                Self::Probe { round, node: node?, digests: Digests { routes, checks } }
             }
             (KIND_REACHABILITY, true) => Self::Alive { round, node: node? },
             (NOTICE, false) => Self::Notice { node: node? },
@@ -172,7 +176,11 @@ mod tests {
         let symptoms =
             Symptoms { tallies, loss: 9, wait: 7, congestion: Some(40), is_ejected: false };
         for message in [
-            Message::Probe { round: u64::MAX, node: 4_095, digest: 7 },
+            Message::Probe {
+                round: u64::MAX,
+                node: 4_095,
+                digests: Digests { routes: 7, checks: 8 },
+            },
             Message::Alive { round: 1, node: 1 },
             Message::Notice { node: 258 },
             Message::Query { round: 2, index: 9, backends: vec![524_287; QUERIED_MAX] },

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use shoal_loops::{End, may_fail};
-use shoal_routing::driver::Watchdog;
+use shoal_routing::driver::{Digests, Watchdog};
 use shoal_routing::driver::{ProbeResponses, staleness};
 use shoal_routing::encryption::Wireguard;
 use shoal_routing::outlier::Symptoms;
@@ -156,9 +156,9 @@ impl Watcher {
         self.follow_routes();
         let now = self.findings.epoch.elapsed();
         let due = self.findings.detector.lock().tick(now, |node| self.latest(node));
-        let digest = self.feed_watchdog();
+        let digests = self.feed_watchdog();
         for node in due.probes {
-            let sent = self.send(node, &Message::Probe { round: due.round, node, digest });
+            let sent = self.send(node, &Message::Probe { round: due.round, node, digests });
             match sent.err().and_then(|error| error.raw_os_error()) {
                 // The host's firewall may refuse what it sends itself, and never sees the tunnel.
                 Some(libc::EPERM) => {
@@ -193,14 +193,15 @@ impl Watcher {
         }
     }
 
-    /// Returns the digest for probes. Only a node that could take another's clients sends one.
-    fn feed_watchdog(&self) -> u32 {
-        let Wiring { alone_since, held, health, watchdog, .. } = &self.wiring;
-        if alone_since.borrow().is_some() || *held.borrow() == 0 {
-            return 0;
-        }
-        watchdog.iter().for_each(|feed| feed(self.routes.digest));
-        if health.borrow().unhealthy.is_none() { self.routes.digest } else { 0 }
+    /// Returns the digests for probes. Only a node that could take another's clients sends them.
+    fn feed_watchdog(&self) -> Digests {
+        let Wiring { alone_since, held, checks, health, watchdog, .. } = &self.wiring;
+        let is_managed = alone_since.borrow().is_none() && *held.borrow() != 0;
+        let routes = if is_managed { self.routes.digest } else { 0 };
+        let digests = Digests { routes, checks: *checks.borrow() };
+        // Without a plan, the checks have no effect on the maps.
+        watchdog.iter().filter(|_| digests.checks != 0).for_each(|feed| feed(digests));
+        if health.borrow().unhealthy.is_none() { digests } else { Digests::default() }
     }
 
     fn follow_routes(&mut self) {
@@ -395,4 +396,6 @@ pub(crate) struct Wiring {
     pub(crate) health: watch::Receiver<Health>,
     /// 0 until the routes are a manager's.
     pub(crate) held: watch::Receiver<u64>,
+    /// The digest of the checks in the maps; 0 before the first plan.
+    pub(crate) checks: watch::Receiver<u32>,
 }

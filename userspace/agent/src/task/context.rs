@@ -5,6 +5,7 @@ use std::sync::Arc;
 use shoal_api::template::{NodeFacts, TemplateError};
 use shoal_api::{Task, TaskStatus};
 use shoal_dns::name_server::{NameServer, Registration};
+use shoal_routing::LocalView;
 use shoal_routing::driver::Steer;
 use shoal_routing::encryption::TaskPaths;
 use shoal_runtime::host::Runtimes;
@@ -23,6 +24,7 @@ use crate::task_state::conditions::Conditions;
 use crate::task_state::desired_state::DesiredTask;
 use crate::task_state::secrets::Secrets;
 use crate::task_state::volumes::{VolumeGuard, Volumes};
+use crate::traffic::ServerPorts;
 use crate::usage::MeasuredTasks;
 
 /// The node's services that every task uses.
@@ -39,6 +41,8 @@ pub(crate) struct TaskContext {
     pub(crate) files: TaskFiles,
     pub(crate) reporter: Reporter,
     pub(crate) conditions: Conditions,
+    pub(crate) local_view: watch::Receiver<LocalView>,
+    pub(crate) server_ports: ServerPorts,
     pub(crate) observations: Observations,
     pub(crate) measured: MeasuredTasks,
     pub(crate) secrets: Secrets,

@@ -8,13 +8,14 @@ use std::time::Duration;
 use shoal_api::TaskState;
 use shoal_api::external::Server;
 use shoal_loops::Backoff;
+use shoal_routing::Condition;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::context::TaskLoop;
+use super::failover::Failover;
 use super::status::End;
 use super::waiting::RETRY;
-use crate::dataplane::DataplaneClient;
 use crate::network;
 use crate::task_state::desired_state::{DesiredState, reached};
 use crate::traffic::{Findings, Monitors};
@@ -23,8 +24,6 @@ use crate::traffic::{Findings, Monitors};
 const QUIET_TIME: Duration = Duration::from_secs(10);
 /// The longest that open connections delay the host's shutdown.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Until the rings have changed, and once more for the sessions of a node that was late.
-const FAILOVER_DELAYS: [Duration; 2] = [Duration::from_millis(700), Duration::from_secs(6)];
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl TaskLoop {
@@ -43,17 +42,17 @@ impl TaskLoop {
         }
         self.advance(TaskState::Starting, "starting", 0);
         self.context.measured.begin(&self.task, 0, is_adopted);
-        let (fails, failing) = watch::channel(false);
-        let failover = fail_over(self.context.dataplane.clone(), self.task.id.clone(), failing);
+        let (latest, findings) = watch::channel(Findings::default());
+        let failover = Failover::new(&self.context, &self.task.id, server, findings);
         tokio::select! {
-            () = self.serve(server, &fails) => {}
-            _ = failover => {}
+            () = self.serve(server, &latest) => {}
+            () = failover.run() => {}
         }
         End::shutdown(None)
     }
 
     /// Checks the backend until the forwarder is drained.
-    async fn serve(&mut self, server: Server, fails: &watch::Sender<bool>) {
+    async fn serve(&mut self, server: Server, latest: &watch::Sender<Findings>) {
         let is_unchecked = self.status.state() < TaskState::Running;
         let mut monitors = Monitors::new(
             &self.task,
@@ -61,13 +60,14 @@ impl TaskLoop {
             Findings { is_unchecked, ..Findings::recall(&self.status) },
         );
         let (measured, routes) = (&self.context.measured, self.context.dataplane.routes.clone());
-        monitors.start_external(&self.task, server, self.context.peers.as_ref(), measured, routes);
+        let (backend, peers) = ((server, &self.context.server_ports), self.context.peers.as_ref());
+        monitors.start_external(&self.task, backend, peers, measured, routes);
         let (mut desired, mut backoff) = (self.desired.clone(), Backoff::new(RETRY.0, RETRY.1));
         loop {
             tokio::select! {
                 findings = monitors.changed() => {
                     self.report_findings(&findings);
-                    fails.send_replace(findings.not_ready.is_some());
+                    latest.send_replace(findings);
                 }
                 () = reached(&mut desired, DesiredState::Stop) => break,
                 // Encryption changes the MSS.
@@ -80,12 +80,16 @@ impl TaskLoop {
                 }
             }
         }
+        let (conditions, id) = (self.context.conditions.clone(), self.task.id.clone());
         let mut drained = pin!(self.drain());
         loop {
             tokio::select! {
                 () = &mut drained => return,
-                findings = monitors.changed() => fails.send_replace(findings.not_ready.is_some()),
-            };
+                findings = monitors.changed() => {
+                    conditions.observe(&id, findings.condition().max(Some(Condition::Draining)));
+                    latest.send_replace(findings);
+                }
+            }
         }
     }
 
@@ -117,24 +121,5 @@ impl TaskLoop {
             }
             sleep(POLL_INTERVAL).await;
         }
-    }
-}
-
-/// Ends the UDP sessions whenever the backend fails its check: nothing else tells that it has died.
-async fn fail_over(
-    dataplane: DataplaneClient,
-    task_id: String,
-    mut failing: watch::Receiver<bool>,
-) -> Option<()> {
-    loop {
-        failing.wait_for(|fails| *fails).await.ok()?;
-        for delay in FAILOVER_DELAYS {
-            sleep(delay).await;
-            let still_fails = *failing.borrow();
-            if still_fails && let Err(error) = dataplane.end_sessions(task_id.clone()).await {
-                tracing::warn!(%error, task.id = task_id, "failed to end a backend's UDP sessions");
-            }
-        }
-        failing.wait_for(|fails| !fails).await.ok()?;
     }
 }

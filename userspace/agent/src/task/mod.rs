@@ -11,6 +11,7 @@
 mod cleanup;
 mod context;
 mod copies;
+mod failover;
 mod forwarder;
 mod leftovers;
 mod lifecycle;

@@ -67,7 +67,8 @@ impl TaskLoop {
                 findings.reason().error(&err),
             );
         }
-        if (condition, &err) == (self.status.condition(), &self.status.err) {
+        let known = (self.status.condition(), self.status.reason(), &self.status.err);
+        if (condition, findings.reason(), &err) == known {
             return;
         }
         let name = self.task.name();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use shoal_api::{ErrorReason, TaskCondition, TaskStatus};
+use shoal_api::{ErrorReason, Protocol, TaskCondition, TaskStatus};
 use shoal_routing::Condition;
 
 /// The default is a task that serves.
@@ -12,6 +12,12 @@ pub(crate) struct Findings {
     pub(crate) is_unchecked: bool,
     /// Why it fails that check.
     pub(crate) not_ready: Option<String>,
+    /// How it responds to that check.
+    pub(crate) response: Response,
+    /// Why an external backend lacks a port that it needs.
+    pub(crate) missing_port: Option<(Protocol, String)>,
+    /// Whether that backend's host responds on a port other than the check's.
+    pub(crate) responds_elsewhere: bool,
     /// Which published port it has never opened, in words.
     pub(crate) unopened: Option<String>,
     /// It had opened none of them, but another one.
@@ -31,13 +37,29 @@ pub(crate) struct Findings {
     pub(crate) is_table_full: bool,
 }
 
+/// What a failed check says about an external backend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Response {
+    /// It has refused the check since it last passed.
+    pub(crate) has_refused: bool,
+    /// Nothing has come from its host.
+    pub(crate) is_silent: bool,
+}
+
 impl Findings {
     /// Those of an earlier daemon.
     pub(crate) fn recall(status: &TaskStatus) -> Self {
         let err = Some(status.err.clone()).filter(|it| !it.is_empty());
         let none = Self::default();
         match (status.condition(), u16::try_from(status.closed_port).ok().filter(|it| *it != 0)) {
-            (TaskCondition::NotReady, _) => Self { not_ready: err, ..none },
+            (TaskCondition::NotReady, _) => {
+                let has_refused = status.reason() == ErrorReason::CheckRefused;
+                Self {
+                    not_ready: err,
+                    response: Response { has_refused, is_silent: false },
+                    ..none
+                }
+            }
             (TaskCondition::Ejected, _) => {
                 Self { outlier: err.map(|it| (Condition::Ejected, it)), ..none }
             }
@@ -53,13 +75,22 @@ impl Findings {
 
     /// The typed form of the status's error.
     pub(crate) fn reason(&self) -> ErrorReason {
-        let is_wrong = self.has_wrong_port && self.unopened.is_some();
-        if is_wrong { ErrorReason::WrongTargetPort } else { ErrorReason::default() }
+        match self.has_wrong_port && self.unopened.is_some() {
+            _ if self.response.has_refused => ErrorReason::CheckRefused,
+            true => ErrorReason::WrongTargetPort,
+            false => ErrorReason::default(),
+        }
     }
 
     /// For the rings.
     pub(crate) fn condition(&self) -> Option<Condition> {
-        let not_ready = self.not_ready.as_ref().map(|_| Condition::NotReady);
+        let not_ready = match (&self.not_ready, &self.missing_port) {
+            _ if self.response.has_refused => Some(Condition::Ended),
+            (None, None) => None,
+            // All backends may fail the check, if none serves its port.
+            (Some(_), Some(_)) => Some(Condition::Closed),
+            _ => Some(Condition::NotReady),
+        };
         let outlier = self.outlier.as_ref().map(|(condition, _)| *condition);
         let crowded = self.is_table_full.then_some(Condition::Ejected).max(self.ports);
         self.closed.map(|_| Condition::Closed).max(not_ready).max(outlier).max(crowded)
@@ -72,7 +103,8 @@ impl Findings {
             .or(self.stalled)
             .map(|it| format!("the task does not accept connections on port {it}/tcp"));
         let other = refusal.or_else(|| self.unopened.clone()).unwrap_or_default();
-        match (&self.not_ready, &self.outlier) {
+        let missing_port = self.missing_port.as_ref().map(|(_, why)| why);
+        match (self.not_ready.as_ref().or(missing_port), &self.outlier) {
             (Some(why), _) => (TaskCondition::NotReady, why.clone()),
             (_, Some((Condition::Ejected, why))) => (TaskCondition::Ejected, why.clone()),
             (_, Some(_)) => (TaskCondition::Recovering, other),
@@ -91,14 +123,24 @@ mod tests {
         for findings in [
             none(),
             Findings { not_ready: Some("status 500".into()), ..none() },
+            Findings {
+                not_ready: Some("status 503".into()),
+                response: Response { has_refused: true, is_silent: false },
+                ..none()
+            },
             Findings { unopened: Some("nothing listens".into()), ..none() },
             Findings { closed: Some(80), ..none() },
             Findings { outlier: Some((Condition::Ejected, "9 of 9".into())), ..none() },
         ] {
             let (condition, err) = findings.status();
             let closed_port = findings.closed.unwrap_or(0).into();
-            let status =
-                TaskStatus { condition: condition.into(), err, closed_port, ..<_>::default() };
+            let status = TaskStatus {
+                condition: condition.into(),
+                err,
+                closed_port,
+                reason: findings.reason().into(),
+                ..<_>::default()
+            };
             assert_eq!(Findings::recall(&status), findings);
         }
     }

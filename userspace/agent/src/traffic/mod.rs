@@ -4,9 +4,10 @@ mod findings;
 mod listeners;
 mod outliers;
 mod ports;
+mod probes;
 mod ready_check;
+mod server_ports;
 mod steering;
-mod syn_probe;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
@@ -24,6 +25,8 @@ pub(crate) use self::findings::Findings;
 use self::listeners::Listeners;
 use self::outliers::OutlierMonitor;
 use self::ready_check::ReadyCheck;
+use self::server_ports::PortMonitor;
+pub(crate) use self::server_ports::ServerPorts;
 pub(crate) use self::steering::{Steering, Translated};
 use crate::dataplane::Routes;
 use crate::peers::Peers;
@@ -107,11 +110,17 @@ impl Monitors {
     pub(crate) fn start_external(
         &mut self,
         task: &Task,
-        server: Server,
+        (server, siblings): (Server, &ServerPorts),
         peers: Option<&Peers>,
         measured: &MeasuredTasks,
         routes: watch::Receiver<Arc<Routes>>,
     ) {
+        let ports = PortMonitor::new(task, server, siblings.clone());
+        self.running.push(Box::pin(ports.run(
+            routes.clone(),
+            measured.clone(),
+            self.findings.clone(),
+        )));
         if let Some(peers) = peers.cloned() {
             let (task_id, measured) = (task.id.clone(), measured.clone());
             let monitor = OutlierMonitor { task_id, listeners: None, peers, measured, routes };
@@ -120,7 +129,7 @@ impl Monitors {
         self.follow_flow_table(measured);
         let ports = ports::watch_ports(task.id.clone(), measured.clone(), self.findings.clone());
         self.running.push(Box::pin(ports));
-        self.running.push(match ReadyCheck::of(task, server.ip, None) {
+        self.running.push(match ReadyCheck::of_server(task, server) {
             Some(check) => Box::pin(check.run(self.findings.clone())),
             None => Box::pin(ready_check::check_route(server.ip, self.findings.clone())),
         });

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_api::Task;
-use shoal_routing::meter::{Meter, PortUse};
+use shoal_routing::meter::{Meter, PortUse, TaskKey};
 use tokio::sync::watch;
 
 use super::drift::Drift;
@@ -162,6 +162,33 @@ impl MeasuredTasks {
     pub(crate) async fn ports(&self, task_id: &str) -> Option<PortUse> {
         let (key, meter) = (*self.source(task_id)?.keys.first()?, self.meter.clone()?);
         tokio::task::spawn_blocking(move || meter.ports(key)).await.ok()?
+    }
+
+    /// The bytes that a forwarder's server has sent until now.
+    pub(crate) fn response_bytes(&self, task_id: &str) -> u64 {
+        let Some((source, meter)) = self.source(task_id).zip(self.meter.as_ref()) else { return 0 };
+        source.keys.iter().filter_map(|key| meter.forwarded(*key)).map(|it| it.bytes[1]).sum()
+    }
+
+    /// See [`Meter::take_unreachable`].
+    pub(crate) fn take_unreachable(&self, task_id: &str) -> Vec<u16> {
+        let Some((source, meter)) = self.source(task_id).zip(self.meter.as_ref()) else {
+            return Vec::new();
+        };
+        source.keys.iter().filter_map(|key| meter.take_unreachable(*key)).collect()
+    }
+
+    /// Calls the meter for each network of a forwarder, on a thread that may block.
+    pub(crate) async fn with_meter<T: Send + 'static>(
+        &self,
+        task_id: &str,
+        call: fn(&dyn Meter, TaskKey) -> T,
+    ) -> Vec<T> {
+        let Some((source, meter)) = self.source(task_id).zip(self.meter.clone()) else {
+            return Vec::new();
+        };
+        let calls = move || source.keys.iter().map(|key| call(&*meter, *key)).collect();
+        tokio::task::spawn_blocking(calls).await.unwrap_or_default()
     }
 
     /// Reads all tasks. Their loops can go on meanwhile.

@@ -62,11 +62,15 @@ objects! {
         pub outlier_ejection: bool,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         pub backends: Vec<Backend>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub on_unready: Option<String>,
     }
 
     pub struct Backend {
         pub address: String,
         pub weight: u32,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub standby: Option<u32>,
     }
 
     pub struct Placement {
@@ -81,6 +85,10 @@ objects! {
         pub start_period: u64,
         pub failures: u32,
         pub successes: u32,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        pub host: String,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        pub status: String,
     }
 }
 
@@ -90,6 +98,7 @@ impl From<&ServiceSpec> for ServiceOptions {
         let backend = |it: &shoal_api::ExternalBackend| Backend {
             address: it.address.clone(),
             weight: it.weight,
+            standby: Some(it.standby).filter(|it| *it != 0),
         };
         Self {
             schedule: spec.schedule.as_ref().map(|it| Schedule {
@@ -111,6 +120,7 @@ impl From<&ServiceSpec> for ServiceOptions {
                 canary_max_failures: it.canary_max_failures.map(ratio),
                 outlier_ejection: !it.no_outlier_ejection,
                 backends: it.backends.iter().map(backend).collect(),
+                on_unready: it.resets_unready.then(|| "reset".to_owned()),
             }),
         }
     }
@@ -130,6 +140,8 @@ impl From<&TaskSpec> for TaskOptions {
                 start_period: nanos(it.start_period()),
                 failures: it.threshold(false),
                 successes: it.threshold(true),
+                host: it.host.clone(),
+                status: it.statuses.clone(),
             }),
         }
     }

@@ -13,7 +13,7 @@ const HEADINGS: [(&str, &str); 10] = [
     ("Ports and networks", "dns endpoint- host network publish"),
     ("Load balancing", "affinity backend outlier- prefer slow-"),
     ("Filtering", "allow- deny- limit-client-rate limit-rate"),
-    ("Health and readiness", "health- no-healthcheck ready restart-"),
+    ("Health and readiness", "health- no-healthcheck ready on-unready restart-"),
     (
         "Resources and placement",
         "constraint generic- limit- memory- placement- replicas-max-per- reschedule- reserve-",

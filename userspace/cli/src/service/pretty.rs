@@ -135,15 +135,23 @@ fn balancing(out: &mut String, policy: &Balancing) -> Result {
         ("Canary", Some(percent(policy.canary)).filter(|it| it != "0%")),
         ("Canary Max Failures", policy.canary_max_failures.map(percent)),
         ("Outlier Ejection", (!policy.outlier_ejection).then(|| "off".to_owned())),
+        ("On Unready", policy.on_unready.clone()),
     ];
     let line = |(name, value): (&str, Option<String>)| Some(format!("{name}:\t{}", value?));
-    let backends =
-        policy.backends.iter().map(|it| format!("Backend:\t{}, weight {}", it.address, it.weight));
+    let backends = policy.backends.iter().map(|it| {
+        let standby = it.standby.map(|number| format!(", standby {number}")).unwrap_or_default();
+        format!("Backend:\t{}, weight {}{standby}", it.address, it.weight)
+    });
     section(out, "Balancing", lines.into_iter().filter_map(line).chain(backends))
 }
 
 fn readiness(out: &mut String, check: &Readiness) -> Result {
     writeln!(out, "Readiness:\t{}", check.check)?;
+    for (name, value) in [("Host", &check.host), ("Status", &check.status)] {
+        if !value.is_empty() {
+            writeln!(out, " {name}:\t{value}")?;
+        }
+    }
     writeln!(out, " Interval:\t{}", go_duration(check.interval))?;
     writeln!(out, " Timeout:\t{}", go_duration(check.timeout))?;
     writeln!(out, " Start Period:\t{}", go_duration(check.start_period))?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use shoal_api::{Node, NodeState, Service, ServiceSpec, Task, TaskState, constraint};
 use tokio::time::Instant;
 
@@ -26,7 +26,10 @@ pub async fn wait_for_backends(
         return Ok(());
     };
     let specs = |of: &ServiceSpec| Vec::from_iter(of.backends().iter().map(|it| of.forwarder(it)));
-    let desired = Vec::from_iter(spec.backends().iter().map(|it| service.forwarder(it)));
+    let is_unchanged = service.previous_spec.as_ref().map(specs) == Some(specs(spec));
+    let service = &with_names_looked_up(client, service).await?;
+    let servers = service.servers();
+    let desired = Vec::from_iter(servers.iter().map(|it| service.forwarder(it)));
     let (began, mut interval) = (Instant::now(), PollInterval::default());
     let (tasks, nodes) = loop {
         interval.tick().await;
@@ -43,22 +46,41 @@ pub async fn wait_for_backends(
             break (tasks, nodes);
         }
     };
-    warn(spec.backends().iter().filter_map(|it| problem(&it.address, &tasks, &nodes)).collect());
+    let of_names = service.name_problems().map(|it| format!("backend {it}"));
+    let of_servers = servers.iter().filter_map(|it| problem(&it.address, &tasks, &nodes));
+    warn(of_names.chain(of_servers).collect());
     let name = service.name();
     if service.previous_spec.is_none() && desired.iter().any(|it| it.readiness.is_none()) {
         warn(vec![format!(
-            "service {name} publishes no TCP port, so its backends are not checked: \
-                 add --ready tcp:PORT"
+            "service {name} publishes no TCP port, so a failed backend is noticed only by the \
+             errors that clients cause: add --ready udp:PORT or dns:PORT"
         )]);
     }
     ensure!(
         tasks.iter().any(|it| is_ready(it) && !it.drained)
             || spec.backends().iter().all(|it| it.weight == 0)
-            || service.previous_spec.as_ref().map(specs) == Some(desired),
+            || is_unchanged
+            || service.stable_version().is_some(),
         "service {name}: no external backend is ready\n`shoal service ps {name}` shows more; the \
          service was not removed"
     );
     unconfirmed(client, &nodes).await.map(drop)
+}
+
+/// The service once the leader has looked up all names of its backends, or the wait has timed out.
+async fn with_names_looked_up(client: &Client, service: &Service) -> anyhow::Result<Service> {
+    let (began, mut interval) = (Instant::now(), PollInterval::default());
+    let mut service = service.clone();
+    while began.elapsed() < STUCK_TIMEOUT
+        && service.backend_names().iter().any(|name| !service.resolved_names.contains_key(name))
+    {
+        interval.tick().await;
+        match client.services_of(&[&service.id]).await {
+            Err(error) if is_transient(&error) => {}
+            result => service = result?.pop().context("the service was removed")?,
+        }
+    }
+    Ok(service)
 }
 
 /// The service's desired forwarders on ready nodes, and those nodes.

@@ -72,7 +72,7 @@ fn is_open(key: &SnatKey, binding: &Binding) -> bool {
 
 /// Whether it is of a TCP connection that can still carry data, as a half-closed one can.
 fn is_connected(key: &SnatKey, binding: &Binding, now: u32) -> bool {
-    let is_established = is_open(key, binding) && binding.phase == Binding::CONFIRMED;
+    let is_established = is_open(key, binding) && binding.phase >= Binding::CONFIRMED;
     is_established && !binding.has_expired(now)
         || key.protocol == u32::from(TCP) && binding.holds_port(now)
 }

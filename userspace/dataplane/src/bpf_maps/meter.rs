@@ -21,6 +21,7 @@ use shoal_routing::meter::{Fill, Forwarded, Meter, Occupancy, PortUse};
 use tracing::{debug, warn};
 
 use crate::bpf::sys;
+use crate::bpf_maps::aborts;
 use crate::bpf_maps::binding_ports::{Activity, BindingPorts};
 use crate::bpf_maps::bindings::{Census, Sweep, bound_flows, connected_forwarders};
 use crate::bpf_maps::flow_sweep::FlowSweep;
@@ -28,7 +29,7 @@ use crate::bpf_maps::flow_table::FlowTable;
 use crate::bpf_maps::forwarders::Forwarders;
 use crate::bpf_maps::inner_maps::ServiceReader;
 use crate::bpf_maps::maps::{by_reason, failed, io_failed, open, remove};
-use crate::error::Error;
+use crate::error::{Error, chain};
 use crate::host::pseudo_addresses::translated;
 
 /// For how many seconds one call of [`Meter::log_flows`] keeps the log on.
@@ -47,6 +48,7 @@ pub(crate) struct MapMeter {
     snat: [HashMap<MapData, SnatKey, SnatEntry>; 2],
     log: Mutex<FlowLog>,
     forwarders: Forwarders,
+    unreachable: Mutex<HashMap<MapData, TaskKey, u16>>,
     /// As of the last sweep of the bindings: [`Forwarded::vanished`], and [`Census::busiest`].
     swept: Mutex<(BTreeMap<TaskKey, u64>, u64)>,
     sweeping: Mutex<()>,
@@ -90,6 +92,7 @@ impl MapMeter {
             snat: [map!(SNAT), map!(SNAT_UNANSWERED)],
             log: Mutex::new(FlowLog { records, tasks, state, lost: 0 }),
             forwarders: Forwarders::open(dir)?,
+            unreachable: Mutex::new(map!(UNREACHABLE)),
             swept: Mutex::default(),
             sweeping: Mutex::default(),
             ports: Mutex::default(),
@@ -116,6 +119,11 @@ impl MapMeter {
             (task, events[Accepted as usize].saturating_sub(ended.iter().sum()))
         };
         let mut vanished: BTreeMap<_, _> = self.forwarders.all().into_keys().map(unended).collect();
+        // Nobody takes the last error of a forwarder that has ended.
+        let noted = Vec::from_iter(self.unreachable.lock().keys().flatten());
+        for ended in noted.into_iter().filter(|task| !vanished.contains_key(task)) {
+            self.take_unreachable(ended);
+        }
         match sweep.run(&self.forwarders, uptime_seconds()) {
             Ok(Census { open, busiest }) => {
                 for (task, open) in open {
@@ -213,6 +221,22 @@ impl Meter for MapMeter {
         ports
             .inspect_err(|error| debug!(%error, "cannot count the ports to external backends"))
             .ok()
+    }
+
+    fn take_unreachable(&self, forwarder: TaskKey) -> Option<u16> {
+        let mut unreachable = self.unreachable.lock();
+        let port = unreachable.get(&forwarder, 0).ok()?;
+        unreachable.remove(&forwarder).ok().map(|()| u16::from_be(port))
+    }
+
+    fn send_keepalives(&self, forwarder: TaskKey) -> bool {
+        aborts::send_keepalives(&self.dir, forwarder)
+            .inspect_err(|error| debug!(%error, "cannot send keepalives to an external backend"))
+            .unwrap_or(false)
+    }
+
+    fn abort_connections(&self, forwarder: TaskKey) -> Result<u64, String> {
+        aborts::abort(&self.dir, forwarder).map_err(|error| chain(&error))
     }
 
     fn ingress(&self, ring: u16) -> Option<Counter> {

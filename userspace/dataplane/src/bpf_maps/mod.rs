@@ -1,5 +1,6 @@
 //! The contents of the BPF maps, one file for each kind of table.
 
+pub(crate) mod aborts;
 pub(crate) mod address_links;
 pub(crate) mod addresses;
 pub(crate) mod binding_ports;

@@ -9,6 +9,7 @@ use aya::maps::PerCpuArray;
 use shoal_datapath::abi::{NextHop, maps};
 use shoal_dataplane::{TcMode, XdpMode};
 use shoal_routing::DataplaneDriver;
+use shoal_routing::driver::Digests;
 use shoal_tests::lab::wait_for;
 use shoal_tests::needs_root;
 
@@ -78,7 +79,7 @@ fn clients_share_their_routes_next_hop_and_follow_routes_rules_and_a_new_gateway
         let (host, watchdog) =
             (&cluster.hosts[0].ns, cluster.daemons[0].with(|it| it.handles().watchdog));
         let serves = |source: [u8; 4]| {
-            watchdog.iter().for_each(|feed| feed(1));
+            watchdog.iter().for_each(|feed| feed(Digests { routes: 1, checks: 1 }));
             is_served(&cluster, source.into())
         };
         let eventually = |source, wanted: bool| {

@@ -1,6 +1,7 @@
 //! Mailbox of the leader's loop, to which the RPC services send commands; and the time of the
 //! leader's last sign of life.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -80,6 +81,15 @@ pub enum Command {
         samples: Vec<TaskSample>,
         /// Answered when the loop has taken them.
         reply: oneshot::Sender<()>,
+    },
+    /// The DNS name of a service's external backend was looked up.
+    Resolved {
+        /// The service.
+        service_id: String,
+        /// The name.
+        name: String,
+        /// Its addresses, or why it has none.
+        lookup: Result<Vec<IpAddr>, String>,
     },
     /// Raft has let a member go that the store wants no more.
     MemberRemoved {

@@ -290,6 +290,9 @@ impl<P: Platform> Leader<P> {
                 reply.send(()).ok();
                 self.inputs.push(Input::Usage { caller, samples });
             }
+            Command::Resolved { service_id, name, lookup } => {
+                self.inputs.push(Input::Resolved { service_id, name, lookup });
+            }
             Command::MemberRemoved { raft_id } => {
                 self.inputs.push(Input::MemberRemoved { raft_id });
             }

@@ -2,86 +2,27 @@
 //!
 //! On each of its nodes, such a backend has a *forwarder*: a task without a process.
 
+mod location;
+mod resolved;
+
 use std::collections::BTreeSet;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
+pub(crate) use self::location::dns_name;
+pub use self::location::{Location, Server};
 use crate::balancing::{DEFAULT_WEIGHT, InvalidBalancing};
 use crate::{
-    BackendCounts, EndpointMode, ExternalBackend, PortConfig, Protocol, ServiceSpec, address,
-    escape, single_ports,
+    BackendCounts, Balancing, EndpointMode, ExternalBackend, PortConfig, ServiceSpec, escape,
+    single_ports,
 };
 
 /// External backends of one service.
 pub const BACKENDS_MAX: usize = 64;
 const WEIGHT_MAX: u32 = 10_000;
-/// Cloud metadata services that are not link-local: those of AWS, Google and Alibaba.
-const METADATA: [IpAddr; 3] = [
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-];
+const STANDBY_MAX: u32 = 100;
 
-/// Where an external backend listens.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Server {
-    /// Never an IPv4-mapped one.
-    pub ip: IpAddr,
-    /// It replaces the target port.
-    pub port: Option<u16>,
-}
-
-impl FromStr for Server {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let with_port =
-            text.parse::<SocketAddr>().ok().filter(|it| it.port() != 0 && !text.contains('%'));
-        let (ip, port) = match (with_port, address::parse(text)) {
-            (Some(it), _) => (it.ip().to_canonical(), Some(it.port())),
-            (None, Ok(ip)) => (ip, None),
-            (None, Err(_)) => {
-                return Err(format!(
-                    "\"{}\" is not IP, IP:PORT or [IPv6]:PORT; host names are not resolved",
-                    escape::terminal(text)
-                ));
-            }
-        };
-        let (is_link_local, is_reserved) = match ip {
-            IpAddr::V4(ip) => (ip.is_link_local(), ip.is_broadcast() || ip.octets()[0] == 0),
-            IpAddr::V6(ip) => (ip.is_unicast_link_local(), ip.is_unspecified()),
-        };
-        let kind = match () {
-            () if ip.is_loopback() => "a loopback address",
-            () if is_link_local => "a link-local address",
-            () if is_reserved || ip.is_multicast() => "not a unicast address",
-            () if METADATA.contains(&ip) => "a cloud's metadata service",
-            () => return Ok(Self { ip, port }),
-        };
-        Err(format!("{ip} is {kind}: use an address at which all nodes reach the server"))
-    }
-}
-
-impl fmt::Display for Server {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.port {
-            Some(port) => SocketAddr::new(self.ip, port).fmt(f),
-            None => self.ip.fmt(f),
-        }
-    }
-}
-
-impl Server {
-    /// The ports that it is sent to from these published ones.
-    #[must_use]
-    pub fn targets(self, ports: &[PortConfig]) -> BTreeSet<(Protocol, u32)> {
-        let target = |it: PortConfig| (it.protocol(), self.port.map_or(it.target_port, u32::from));
-        single_ports(ports).map(target).collect()
-    }
-}
-
-/// `ADDRESS[,weight=N]`.
+/// `ADDRESS[,weight=N][,standby[=N]]`.
 impl FromStr for ExternalBackend {
     type Err = String;
 
@@ -93,10 +34,48 @@ impl FromStr for ExternalBackend {
 
 impl fmt::Display for ExternalBackend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.weight {
-            DEFAULT_WEIGHT => f.write_str(&self.address),
-            weight => write!(f, "{},weight={weight}", self.address),
+        f.write_str(&self.address)?;
+        if self.weight != DEFAULT_WEIGHT {
+            write!(f, ",weight={}", self.weight)?;
         }
+        if self.standby != 0 {
+            write!(f, ",standby={}", self.standby)?;
+        }
+        Ok(())
+    }
+}
+
+impl ExternalBackend {
+    /// Its address or name; `None` only in a spec that is refused.
+    #[must_use]
+    pub fn location(&self) -> Option<Location> {
+        self.address.parse().ok()
+    }
+
+    /// The port that replaces the target port.
+    #[must_use]
+    pub fn port(&self) -> Option<u16> {
+        self.location()?.port()
+    }
+
+    /// The DNS name that it is given by.
+    #[must_use]
+    pub fn dns_name(&self) -> Option<String> {
+        match self.location()? {
+            Location::Name(name, _) => Some(name),
+            Location::Server(_) => None,
+        }
+    }
+}
+
+impl Balancing {
+    /// For a standby, how many standbys come before it. Those of one number follow their addresses,
+    /// so that no two get connections at a time.
+    #[must_use]
+    pub fn standby_rank(&self, address: &str) -> Option<usize> {
+        let standbys = self.backends.iter().enumerate().filter(|(_, it)| it.standby != 0);
+        let (index, own) = standbys.clone().find(|(_, it)| it.address == address)?;
+        Some(standbys.filter(|(at, it)| (it.standby, *at) < (own.standby, index)).count())
     }
 }
 
@@ -111,19 +90,32 @@ impl fmt::Display for BackendCounts {
 /// # Errors
 /// What is wrong with one. An empty list is refused: a variable may be unset.
 pub fn list(text: &str) -> Result<Vec<ExternalBackend>, String> {
-    const FORM: &str = "use ADDRESS or ADDRESS,weight=N";
+    const FORM: &str = "use ADDRESS, and optionally ,weight=N and ,standby=N after it";
     let mut backends = Vec::<ExternalBackend>::new();
     for word in text.split(|it: char| it == ',' || it.is_whitespace()).filter(|it| !it.is_empty()) {
-        match (word.split_once('='), backends.last_mut()) {
+        let option = match word {
+            "standby" => Some((word, "1")),
+            // HAProxy's word must not be taken for a host name.
+            "backup" => Some((word, "")),
+            _ => word.split_once('='),
+        };
+        match (option, backends.last_mut()) {
             (Some(("weight", value)), Some(last)) => {
                 last.weight = checked_weight(value.parse().unwrap_or(u32::MAX))?;
+            }
+            (Some(("standby", value)), Some(last)) => {
+                last.standby = checked_standby(value.parse().unwrap_or(u32::MAX))?;
             }
             (Some(_), _) => {
                 return Err(format!("unexpected \"{}\": {FORM}", escape::terminal(word)));
             }
             (None, _) => {
-                let address = word.parse::<Server>()?.to_string();
-                backends.push(ExternalBackend { address, weight: DEFAULT_WEIGHT });
+                let address = word.parse::<Location>()?.to_string();
+                backends.push(ExternalBackend {
+                    address,
+                    weight: DEFAULT_WEIGHT,
+                    ..<_>::default()
+                });
             }
         }
     }
@@ -133,12 +125,29 @@ pub fn list(text: &str) -> Result<Vec<ExternalBackend>, String> {
 
 /// Puts backends in their stored order.
 pub fn sort(backends: &mut [ExternalBackend]) {
-    backends.sort_by_cached_key(|it| it.address.parse::<Server>().ok());
+    backends.sort_by_cached_key(ExternalBackend::location);
 }
 
 fn checked_weight(weight: u32) -> Result<u32, String> {
     let fits = weight <= WEIGHT_MAX;
     fits.then_some(weight).ok_or_else(|| format!("use a weight from 0 to {WEIGHT_MAX}"))
+}
+
+fn checked_standby(number: u32) -> Result<u32, String> {
+    let fits = number <= STANDBY_MAX;
+    fits.then_some(number).ok_or_else(|| format!("number the standbys from 1 to {STANDBY_MAX}"))
+}
+
+/// Reads `keep` or `reset`; true for `reset`.
+///
+/// # Errors
+/// Another word.
+pub fn resets(word: &str) -> Result<bool, String> {
+    match word {
+        "keep" | "none" => Ok(false),
+        "reset" => Ok(true),
+        _ => Err("use keep or reset".to_owned()),
+    }
 }
 
 /// The ports on which a service with these ports reaches a backend that names none.
@@ -151,7 +160,9 @@ pub fn target_ports(ports: &[PortConfig]) -> BTreeSet<u32> {
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
     let backends = spec.backends();
     if backends.is_empty() {
-        return Ok(());
+        let with = "a service without external backends: add --backend, or use --on-unready keep";
+        let conflict = InvalidBalancing::Conflict("--on-unready reset", with);
+        return if spec.balancing().resets_unready { Err(conflict) } else { Ok(()) };
     }
     check_list(spec).map_err(|why| InvalidBalancing::Value("--backend", why))?;
     let is_dnsrr = spec.endpoint.as_ref().is_some_and(|it| it.mode() == EndpointMode::Dnsrr);
@@ -187,16 +198,20 @@ fn check_list(spec: &ServiceSpec) -> Result<(), String> {
     }
     let targets = target_ports(spec.ports());
     let mut seen = BTreeSet::new();
-    for ExternalBackend { address, weight } in spec.backends() {
-        let server: Server = address.parse()?;
+    for ExternalBackend { address, weight, standby, name } in spec.backends() {
+        let server: Location = address.parse()?;
         checked_weight(*weight)?;
+        checked_standby(*standby)?;
+        if !name.is_empty() {
+            return Err(format!("give the name of {server} as its address"));
+        }
         if server.to_string() != *address {
             return Err(format!("write {address} as {server}"));
         }
-        if !seen.insert(server) {
+        if !seen.insert(address) {
             return Err(format!("{server} is listed twice"));
         }
-        if server.port.is_some() && targets.len() > 1 {
+        if server.port().is_some() && targets.len() > 1 {
             return Err(format!(
                 "{server} would get the traffic of several target ports: omit its port"
             ));
@@ -219,14 +234,10 @@ impl ServiceSpec {
         container.map_or("", |container| &container.image)
     }
 
-    pub(crate) fn servers(&self) -> impl Iterator<Item = Server> {
-        self.backends().iter().filter_map(|it| it.address.parse().ok())
-    }
-
     /// Whether it has only external backends, each with its own port.
     pub(crate) fn has_only_servers_with_ports(&self) -> bool {
         self.image().is_empty()
-            && self.servers().all(|it| it.port.is_some())
+            && self.backends().iter().all(|it| it.port().is_some())
             && !self.backends().is_empty()
     }
 

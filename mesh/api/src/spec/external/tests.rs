@@ -1,7 +1,7 @@
 //! The forms of external backends, and their checks.
 
 use super::*;
-use crate::{ContainerSpec, PublishMode, ServiceMode, TaskSpec, validate};
+use crate::{ContainerSpec, PublishMode, ResolvedName, Service, ServiceMode, TaskSpec, validate};
 
 fn spec(backends: &str) -> ServiceSpec {
     let task = TaskSpec { container: Some(ContainerSpec::default()), ..TaskSpec::default() };
@@ -32,7 +32,12 @@ fn a_bad_backend_is_refused_with_the_cause() {
         ("0.0.0.0", "unicast"),
         ("ff02::1", "unicast"),
         ("fd00:ec2::254", "metadata"),
-        ("db.example.com", "host names"),
+        ("10.1.5", "NAME:PORT"),
+        ("0x7f000001", "NAME:PORT"),
+        ("db.example.com:0", "NAME:PORT"),
+        ("https://db.example.com", "NAME:PORT"),
+        ("10.1.0.5,backup", "standby=N"),
+        ("10.1.0.5,standby=first", "from 1 to 100"),
         ("10.1.0.5:0", "IP:PORT"),
         ("[fd00::5%2]:80", "IP:PORT"),
         ("10.1.0.5,weight=-1", "0 to 10000"),
@@ -66,6 +71,11 @@ fn backends_that_would_have_no_effect_are_refused() {
         |it| ports(it).push(PortConfig { target_port: 9, ..<_>::default() }),
         "several",
     );
+    check("10.1.0.5", |it| it.edit_balancing(|it| it.backends[0].name = "a".into()), "the name");
+    let only_reset = |it: &mut Balancing| (it.backends, it.resets_unready) = (Vec::new(), true);
+    let mut without_backends = spec("10.1.0.5");
+    without_backends.edit_balancing(only_reset);
+    assert!(super::check(&without_backends).unwrap_err().to_string().contains("--on-unready"));
     check("10.1.0.5", |it| it.balancing = None, "image reference must be provided");
     check("10.1.0.5", |it| it.task = Some(it.forwarder(&it.backends()[0]).into()), "managers");
 }
@@ -92,4 +102,27 @@ fn without_published_ports_each_backend_is_checked_at_its_own() {
         assert_eq!(crate::readiness::check(&spec), Ok(()));
         assert_eq!(spec.forwarder(&spec.backends()[1]).readiness.unwrap().probe, expected);
     }
+}
+
+#[test]
+fn standbys_follow_their_numbers_and_then_their_addresses() {
+    let spec = spec("10.1.0.9,standby 10.1.0.7,standby=2 10.1.0.10,standby=1 10.1.0.1");
+    let ranks = [1, 7, 9, 10].map(|it| spec.balancing().standby_rank(&format!("10.1.0.{it}")));
+    assert_eq!(ranks, [None, Some(2), Some(0), Some(1)]);
+}
+
+#[test]
+fn a_name_stands_for_each_of_its_addresses() {
+    let mut spec = spec("DB.example.com.:8443,weight=7 10.1.0.6:8443 gone.example.com");
+    spec.edit_readiness(|it| it.probe = "https:8443/".into());
+    assert_eq!(validate::service_spec(&spec), Ok(()));
+    let found = ResolvedName { ips: vec!["10.1.0.5".into(), "10.1.0.6".into()], error: "".into() };
+    let resolved_names = [("db.example.com".to_owned(), found)].into();
+    let service = Service { spec: Some(spec), resolved_names, ..Service::default() };
+    let servers = service.servers();
+    let written = Vec::from_iter(servers.iter().map(ToString::to_string));
+    assert_eq!(written, ["10.1.0.5:8443,weight=7", "10.1.0.6:8443"]);
+    let hosts = servers.iter().map(|it| service.forwarder(it).readiness.unwrap().host);
+    assert_eq!(Vec::from_iter(hosts), ["db.example.com", ""]);
+    assert_eq!(Vec::from_iter(service.unresolved_names()), ["gone.example.com"]);
 }

@@ -1,6 +1,7 @@
 //! Flows to an external backend, for each pair of IP families. `TASK` and `LOCAL_PEER` are its
 //! forwarders.
 
+mod failures;
 mod ports;
 mod requests;
 mod responses;
@@ -34,7 +35,8 @@ pub fn cases() -> Vec<Case> {
     let mut all = Vec::new();
     for (client6, server6) in [(false, false), (true, true), (false, true), (true, false)] {
         let tcp = Setup { client6, server6, protocol: Protocol::Tcp, at: SERVER };
-        let mut cases = [requests::cases(tcp), responses::cases(tcp)].concat();
+        let mut cases =
+            [requests::cases(tcp), responses::cases(tcp), failures::cases(tcp)].concat();
         cases.extend(ports::cases(tcp).into_iter().filter(|_| !tcp.crosses()));
         let [from, to] = [client6, server6].map(|is_ipv6| if is_ipv6 { 6 } else { 4 });
         for case in &mut cases {
@@ -222,6 +224,12 @@ impl Setup {
             &error.icmp(kind, code, word).payload(&quoted),
         )
     }
+}
+
+/// An ICMP error must not count as a response of the server.
+fn without_traffic(mut case: Case) -> Case {
+    case.expected.external.forwarders.values_mut().for_each(|it| it.traffic = <_>::default());
+    case
 }
 
 /// The forwarder must send this to the client.

@@ -186,11 +186,11 @@ fn strays(tcp: Setup) -> Vec<Case> {
             .becomes(&told.between(UPLINK_MAC, ROUTER_MAC)),
         match tcp.crosses() {
             true => error.is(Verdict::DROP, Reason::ExternalOtherFamily),
-            false => tcp.returns(
+            false => without_traffic(tcp.returns(
                 error,
                 &passed_on.between(TASK_MAC, TASK_MAC),
                 tcp.binding(Binding::CONFIRMED),
-            ),
+            )),
         },
     ]
 }

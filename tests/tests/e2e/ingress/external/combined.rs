@@ -120,7 +120,10 @@ fn clients_are_filtered_and_kept_and_a_backend_that_only_passes_its_check_is_eje
     assert_eq!(Vec::from_iter(cluster.ask("n2", PORT, 2).iter().map(Result::is_ok)), [false, true]);
     update(&cluster, "--deny-from-rm 10.88.0.100");
     let asker = Asker::start(&cluster.lab, &["n2".to_owned()], PORT, PACE);
+    // Its port stays open, but it resets every connection.
+    let resets = "reset_timedout_connection on; return 444;";
     drop(servers.remove(0));
+    let _resetting = cluster.must(cluster.lab.nginx_with("n3", 80, "", resets));
     await_listing(&cluster, "service ps old", "(ejected)", 1);
     await_served_by(&cluster, "n2", &SERVERS[1..]);
     cluster.must(asker.stop());

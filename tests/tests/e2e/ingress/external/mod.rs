@@ -1,8 +1,11 @@
 //! External backends: nginx on `n3` to `n5`, behind a cluster of `n1` and `n2`.
 
 mod combined;
+mod health;
+mod standbys;
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
@@ -90,6 +93,19 @@ impl KeptAlive {
             assert_eq!(&cluster.must(Self::ask(stream)), server);
         }
     }
+}
+
+/// Waits until the idle connections to a server have been reset, and takes them out.
+fn await_resets(cluster: &Cluster, kept: &mut KeptAlive, server: &str, seconds: u64) {
+    let mut idle = Vec::from_iter(kept.0.extract_if(.., |(_, it)| it == server));
+    assert!(!idle.is_empty(), "no connection leads to {server}");
+    cluster.wait(&format!("the resets of {server}'s connections"), seconds, || {
+        idle.retain(|(stream, _)| {
+            stream.take_error().unwrap().is_none_or(|it| it.kind() != ErrorKind::ConnectionReset)
+        });
+        ensure!(idle.is_empty(), "{} are open", idle.len());
+        Ok(())
+    });
 }
 
 #[test]

@@ -1,21 +1,21 @@
 //! The flags of `service update` for external backends.
 
 use anyhow::ensure;
-use shoal_api::external::{self, Server};
+use shoal_api::external::{self, Location};
 use shoal_api::{ExternalBackend, ServiceSpec};
 
 /// `--backend-add` and `--backend-rm`.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
 #[group(skip)]
 pub struct Flags {
-    /// Add an external backend, or change its weight: IP[:PORT][,weight=N]. Weight 0 drains
-    /// it. Repeatable.
+    /// Add an external backend, or change its options: HOST[:PORT][,weight=N][,standby=N]. Weight 0
+    /// drains it. Repeatable.
     #[arg(long, value_name = "BACKEND")]
     backend_add: Vec<ExternalBackend>,
     /// Remove an external backend. Its connections drain for --stop-grace-period, or 5m.
     /// Repeatable.
     #[arg(long, value_name = "ADDRESS")]
-    backend_rm: Vec<Server>,
+    backend_rm: Vec<Location>,
 }
 
 impl Flags {

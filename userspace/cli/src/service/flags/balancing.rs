@@ -1,6 +1,6 @@
 //! The flags of a service's load-balancing policy.
 
-use shoal_api::{ServiceSpec, balancing};
+use shoal_api::{ServiceSpec, balancing, external};
 
 /// `--prefer`, `--slow-start`, `--canary` and their like.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
@@ -29,6 +29,10 @@ pub struct Flags {
     /// [default: on].
     #[arg(long = "outlier-ejection", value_name = "MODE", value_parser = balancing::is_off)]
     no_outlier_ejection: Option<bool>,
+    /// What happens to the open connections of an external backend that fails its readiness check:
+    /// keep or reset [default: keep].
+    #[arg(long = "on-unready", value_name = "ACTION", value_parser = external::resets)]
+    resets_unready: Option<bool>,
 }
 
 /// `None` stands for no limit.
@@ -49,6 +53,7 @@ impl Flags {
             policy.canary = self.canary.unwrap_or(policy.canary);
             policy.no_outlier_ejection =
                 self.no_outlier_ejection.unwrap_or(policy.no_outlier_ejection);
+            policy.resets_unready = self.resets_unready.unwrap_or(policy.resets_unready);
             if let Some(prefer) = &self.prefer {
                 policy.prefer.clone_from(prefer);
             }

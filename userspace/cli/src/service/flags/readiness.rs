@@ -7,9 +7,17 @@ use shoal_api::{ReadinessCheck, ServiceSpec, readiness};
 #[group(skip)]
 pub struct Flags {
     /// Send traffic only to tasks that pass this readiness check, which never stops a task: tcp,
-    /// tcp:PORT, http:PORT/PATH, or none [default: none; tcp for external backends].
+    /// tcp:PORT, http:PORT/PATH, https:PORT/PATH, grpc:PORT[/SERVICE], grpcs:PORT[/SERVICE],
+    /// dns:PORT[/NAME], udp:PORT[/PAYLOAD], or none [default: none; tcp for external backends].
     #[arg(long, value_name = "CHECK", value_parser = readiness::probe)]
     ready: Option<String>,
+    /// Host header and TLS server name of the readiness check, or none [default: localhost; an
+    /// external backend's name or address].
+    #[arg(long, value_name = "HOST", value_parser = readiness::host)]
+    ready_host: Option<String>,
+    /// HTTP statuses that pass the readiness check, such as 200 or 200-299,401 [default: 200-399].
+    #[arg(long, value_name = "STATUSES", value_parser = readiness::statuses)]
+    ready_status: Option<String>,
     /// Time between readiness checks [default: 1s; 500ms for external backends].
     #[arg(long, value_name = "DURATION", value_parser = readiness::period)]
     ready_interval: Option<u64>,
@@ -35,6 +43,12 @@ impl Flags {
                 Some("") => *check = ReadinessCheck::default(),
                 Some(probe) => probe.clone_into(&mut check.probe),
                 None => {}
+            }
+            if let Some(host) = &self.ready_host {
+                check.host.clone_from(host);
+            }
+            if let Some(statuses) = &self.ready_status {
+                check.statuses.clone_from(statuses);
             }
             check.interval_ns = self.ready_interval.unwrap_or(check.interval_ns);
             check.timeout_ns = self.ready_timeout.unwrap_or(check.timeout_ns);

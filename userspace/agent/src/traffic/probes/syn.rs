@@ -8,7 +8,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use shoal_routing::datagram::{checksum, octets};
+use shoal_routing::segment::Segment;
 use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
@@ -18,8 +18,8 @@ const RETRANSMISSION: Duration = Duration::from_secs(1);
 const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
-/// A TCP header with the option MSS, without which some firewalls drop a SYN.
-const SYN_BYTES: u8 = 24;
+/// The option for an MSS that every path carries. Some firewalls drop a SYN without one.
+const MSS: u32 = 0x0204_0000 | 1_220;
 
 /// The sockets for one probe.
 pub(super) struct SynProbe {
@@ -94,16 +94,8 @@ fn filter(target: SocketAddr, port: u16) -> [SockFilter; 5] {
     ]
 }
 
-fn syn(source: SocketAddr, target: SocketAddr, sequence: u32) -> Vec<u8> {
-    let mut segment = [source.port(), target.port()].map(u16::to_be_bytes).concat();
-    segment.extend([sequence, 0].map(u32::to_be_bytes).concat());
-    segment.extend([(SYN_BYTES / 4) << 4, SYN]);
-    // The window, the checksum, the urgent pointer, and an MSS that every path carries.
-    segment.extend([u16::MAX, 0, 0, 0x0204, 1_220].map(u16::to_be_bytes).concat());
-    let summed = [octets(source.ip()), octets(target.ip()), segment.clone()].concat();
-    let sum = checksum(libc::IPPROTO_TCP.cast_unsigned() + u32::from(SYN_BYTES), &summed);
-    segment[16..18].copy_from_slice(&sum.to_be_bytes());
-    segment
+fn syn(from: SocketAddr, to: SocketAddr, sequence: u32) -> Vec<u8> {
+    Segment { from, to, sequence, acknowledged: 0, flags: SYN, options: &[MSS] }.write()
 }
 
 /// The TCP flags of a packet that acknowledges the SYN with this sequence number.
