@@ -15,7 +15,7 @@ use shoal_datapath::wire::protocol::Protocol;
 use crate::bpf::sys;
 use crate::bpf_maps::maps::{failed, fd, io_failed};
 use crate::error::Error;
-use crate::host::ports;
+use crate::host::servers::servers;
 
 /// Where spare ports may lie: above the privileged ones, and below those that managers publish.
 const SPARE: RangeInclusive<u16> = 1_024..=29_999;
@@ -68,7 +68,7 @@ impl HostPorts {
     /// This takes milliseconds, because the kernel walks its table of all TCP connections.
     pub(crate) fn refresh(&mut self) -> Result<(), Error> {
         let mut wanted = BTreeMap::<u32, [u8; 8]>::new();
-        let servers = ports::servers().into_iter().filter(|it| !it.1.is_loopback());
+        let servers = servers().into_iter().filter(|it| !it.1.is_loopback());
         let servers = servers.map(|(protocol, _, port)| (protocol, port));
         for (protocol, port) in servers.chain(RESERVED_UDP.map(|port| (Protocol::Udp, port))) {
             let mark = if protocol == Protocol::Tcp { Mark::HostTcp } else { Mark::HostUdp };

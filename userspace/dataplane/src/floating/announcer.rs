@@ -28,7 +28,7 @@ use super::socket::{Heard, Sockets};
 use crate::bpf_maps::tables::Settings;
 use crate::error::Error;
 use crate::host::net::Net;
-use crate::host::ports;
+use crate::host::servers::servers;
 
 /// Before what the kernel has refused is tried again, and between two looks at listening ports.
 const RETRY: Duration = Duration::from_secs(1);
@@ -201,7 +201,7 @@ impl Announcer {
     /// Follows the ports on which tasks on the host network would accept a floating IP's clients.
     fn update_priority(&mut self) -> Result<(), Error> {
         let published = &self.wanted.floating.host_network_ports;
-        let servers = if published.is_empty() { Vec::new() } else { ports::servers() };
+        let servers = if published.is_empty() { Vec::new() } else { servers() };
         let servers = servers.into_iter().filter(|(_, address, _)| address.is_unspecified());
         let listening = servers.map(|(protocol, _, port)| frontend_index(protocol, port));
         self.priority.observe(&listening.filter(|it| published.contains(it)).collect(), self.now());

@@ -17,3 +17,4 @@ pub(crate) mod pseudo_addresses;
 pub(crate) mod reserved_ports;
 pub(crate) mod routes;
 pub(crate) mod saved_listeners;
+pub(crate) mod servers;

@@ -9,8 +9,6 @@
 //! [reserved](crate::host::reserved_ports) instead.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::PathBuf;
@@ -22,10 +20,10 @@ use shoal_datapath::abi::{ANY_IPV4, ANY_IPV6, BoundKey, Frontend, LEFT_TO_HOST};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::Plan;
 use shoal_routing::keys::address_bytes;
-use shoal_routing::proc_net::{TCP_LISTEN, UDP_OPEN, local_end};
 use tracing::{info, warn};
 
 use crate::host::saved_listeners::{Listener, SavedListeners};
+use crate::host::servers::servers;
 
 /// Addresses on which a port is bound: a node may have hundreds, and services as many ports.
 const RESERVED_MAX: usize = 4;
@@ -286,29 +284,6 @@ fn listening(listeners: &[Listener], serving: &BTreeMap<IpAddr, u32>) -> BTreeSe
             // It takes IPv4's clients, too, unless it says otherwise, which nobody tells.
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => found.extend([(key, ANY_IPV4), (key, ANY_IPV6)]),
             address => found.extend(single(&address).map(|bit| (key, bit))),
-        }
-    }
-    found
-}
-
-/// The sockets of this network namespace that take new clients.
-pub(crate) fn servers() -> Vec<Listener> {
-    let tables = [
-        ("tcp", Protocol::Tcp, TCP_LISTEN),
-        ("tcp6", Protocol::Tcp, TCP_LISTEN),
-        ("udp", Protocol::Udp, UDP_OPEN),
-        ("udp6", Protocol::Udp, UDP_OPEN),
-    ];
-    let mut found = Vec::new();
-    for (table, protocol, state) in tables {
-        let Ok(file) = File::open(format!("/proc/thread-self/net/{table}")) else { continue };
-        for line in BufReader::new(file).lines().map_while(Result::ok).skip(1) {
-            match local_end(&line, state) {
-                Some((address, port)) => found.push((protocol, address, port)),
-                // Listeners come first, and a million connections may follow.
-                None if protocol == Protocol::Tcp => break,
-                None => {}
-            }
         }
     }
     found
