@@ -6,10 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use shoal_api::assignment_change::Item;
 use shoal_api::xdp::Forwarded;
-use shoal_api::{BypassReport, DataplaneStatus, EncryptionPhase, RouteNode};
+use shoal_api::{
+    AssignmentChange, Assignments, AssignmentsType, BypassReport, DataplaneStatus, EncryptionPhase,
+    RouteNode,
+};
 use shoal_loops::{Backoff, End};
-use shoal_routing::{DataplaneDriver, LocalView, Pending, State};
+use shoal_routing::{DataplaneDriver, Gap, LocalView, Pending, State};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -195,21 +199,7 @@ impl Owner {
     async fn serve(&mut self, command: Command) {
         match command {
             Command::Assign(assignments, done) => {
-                let before = self.routes.as_ref().map(|routes| routes.index);
-                let screened = self.state.host_network_tasks().clone();
-                let taken = self.state.apply(&assignments);
-                if taken.is_ok() {
-                    self.is_assigned = true;
-                    if before != Some(self.state.routes_index())
-                        || screened != *self.state.host_network_tasks()
-                    {
-                        self.saved.changed();
-                    }
-                    self.read_routes();
-                    self.backoff.reset();
-                    self.apply().await;
-                }
-                let _ = done.send(taken);
+                let _ = done.send(self.assign(&assignments).await);
             }
             Command::Change(change, done) => self.interfaces.push(change, done),
             Command::EndSessions(task_id, done) => {
@@ -274,6 +264,32 @@ impl Owner {
             }
             Command::Stop(_) => unreachable!("taken by the loop"),
         }
+    }
+
+    async fn assign(&mut self, assignments: &Assignments) -> Result<(), Gap> {
+        let before = self.routes.as_ref().map(|routes| routes.index);
+        let screened = self.state.host_network_tasks().clone();
+        self.state.apply(assignments)?;
+        // The leader's timers change routes without a new index, as in a slow start.
+        let is_route = |it: &AssignmentChange| {
+            !matches!(it.item, Some(Item::Task(_) | Item::Secret(_) | Item::Config(_)))
+        };
+        let is_complete = assignments.r#type() == AssignmentsType::Complete;
+        let has_changed = before != Some(self.state.routes_index())
+            || screened != *self.state.host_network_tasks()
+            || !is_complete && assignments.changes.iter().any(is_route);
+        if has_changed {
+            self.saved.changed();
+        } else if self.is_assigned && self.retry_at.is_none() && !is_complete {
+            // They are only about this node's tasks, and a plan takes time for every service.
+            self.outputs.held.send_replace(self.state.index());
+            return Ok(());
+        }
+        self.is_assigned = true;
+        self.read_routes();
+        self.backoff.reset();
+        self.apply().await;
+        Ok(())
     }
 
     /// Goes on from the last daemon's routes, if the kernel still holds them.

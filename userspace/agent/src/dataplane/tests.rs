@@ -4,6 +4,8 @@ use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use shoal_api::assignment_change::Item;
+use shoal_api::{AssignmentChange, AssignmentsType, RouteBackend, Task};
 use shoal_routing::{DriverError, Pending, Plan, TaskPort, Teller};
 use tokio::time::{Instant, timeout};
 
@@ -12,6 +14,7 @@ use super::*;
 /// A driver that only records what it was asked.
 #[derive(Clone, Default)]
 pub(crate) struct Recorder {
+    plans: watch::Sender<usize>,
     repairs: watch::Sender<usize>,
     /// Traces are prepared once this is true.
     is_verified: watch::Sender<bool>,
@@ -22,6 +25,7 @@ pub(crate) struct Recorder {
 #[async_trait]
 impl DataplaneDriver for Recorder {
     async fn apply(&mut self, _: &Plan) -> Result<usize, DriverError> {
+        self.plans.send_modify(|applied| *applied += 1);
         Ok(0)
     }
 
@@ -115,4 +119,21 @@ async fn a_kernel_that_holds_a_plan_is_repaired_in_turn_and_not_before() {
     assert!(start.elapsed() >= every * 3, "{:?}", start.elapsed());
     let mut report = dataplane.report.clone();
     report.wait_for(|report| report.repairs >= 3).await.expect("repairs are told");
+}
+
+#[tokio::test]
+async fn a_route_makes_a_plan_even_without_a_new_index_and_a_task_makes_none() {
+    let (driver, dir) = (Recorder::default(), tempfile::tempdir().unwrap());
+    let dataplane = DataplaneClient::start(Box::new(driver.clone()), Setup::new("n1", dir.path()));
+    dataplane.assign(Arc::new(Assignments::default())).await.unwrap();
+    let backend = |cold| Item::Backend(RouteBackend { number: 1, cold, ..<_>::default() });
+    for (applies_to, results_in, item, plans) in
+        [(0, 5, backend(7), 2), (5, 5, backend(6), 3), (5, 6, Item::Task(Task::default()), 3)]
+    {
+        let changes = vec![AssignmentChange { remove: false, item: Some(item) }];
+        let r#type = AssignmentsType::Changes.into();
+        let assignments = Assignments { r#type, applies_to, results_in, changes, more: false };
+        dataplane.assign(Arc::new(assignments)).await.unwrap();
+        assert_eq!((*driver.plans.borrow(), dataplane.held_index()), (plans, results_in));
+    }
 }
