@@ -47,6 +47,7 @@ use std::io::{self, Write};
 
 pub use executable::own_program;
 pub use mounts::inside;
+pub use relay::widen as widen_pipe;
 pub use remount::{has_mounted, remount_socket};
 pub use sys::{close_inherited, read_with_descriptors};
 

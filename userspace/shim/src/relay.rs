@@ -182,7 +182,7 @@ pub(super) fn serve(relay: Relay, command: Pid) -> io::Result<i32> {
 
 /// Makes a pipe hold a whole piece, so that its two processes take turns less often. Any other
 /// descriptor stays as it is.
-pub(super) fn widen(end: impl AsFd) {
+pub fn widen(end: impl AsFd) {
     let wanted = i32::try_from(PIECE_BYTES).expect("a piece is small");
     if fcntl(&end, FcntlArg::F_GETPIPE_SZ).is_ok_and(|size| size < wanted) {
         // At the user's limit of pipe buffers, the copy is only slower.

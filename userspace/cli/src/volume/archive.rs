@@ -13,6 +13,7 @@ use shoal_api::{ExportVolumeRequest, VolumePiece, VolumeState};
 use shoal_client::Client;
 use shoal_client::node::NodeRuntime;
 use shoal_client::volume::transfer::{Chunks, download, reference, upload};
+use shoal_shim::widen_pipe;
 use shoal_terminal::{Usage, say};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -81,6 +82,7 @@ pub async fn export(client: &Client, args: ExportArgs) -> Result<()> {
     let chunks = download(node, request).await?;
     let chunks = if args.quiet { chunks } else { with_progress(chunks) };
     let Some(path) = output else {
+        widen_pipe(io::stdout());
         // `Stdout` would look for line feeds, and split each write at the last one.
         return write(chunks, File::from(io::stdout().as_fd().try_clone_to_owned()?)).await;
     };
@@ -139,7 +141,10 @@ fn read(path: Option<&Path>) -> Result<Chunks> {
         None if io::stdin().is_terminal() => {
             bail!(Usage("specify an archive, or pipe one to standard input".into()))
         }
-        None => (0, Box::new(io::stdin())),
+        None => {
+            widen_pipe(io::stdin());
+            (0, Box::new(io::stdin()))
+        }
     };
     let (sender, chunks) = tokio::sync::mpsc::channel(1);
     // Not a thread of the runtime, whose end would wait for a silent pipe.
