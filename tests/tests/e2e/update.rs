@@ -367,6 +367,44 @@ fn the_volumes_of_a_former_release_are_stamped_and_it_cannot_open_the_new_state(
     });
 }
 
+/// `n1` has this release, and `n2` the former one.
+const BETWEEN_RELEASES: &str = r#"
+sum() { shoal task exec db.1 sha256sum /mnt/rows; }
+shoal task exec db.1 sh -c 'head -c 40000000 /dev/urandom >/mnt/rows'
+before=$(sum)
+for node in $NODES; do
+    shoal volume move -q --replace data $node
+    test "$(sum)" = "$before"
+done
+$FORMER volume export -q --force -o former.tar data
+shoal volume export -q --force -o new.tar data
+for node in n1 n2; do
+    for archive in former new; do
+        shoal volume import -q --node $node $archive-$node $archive.tar
+        shoal volume export -q $archive-$node >again.tar
+        test "$(tar -xOf again.tar ./rows | sha256sum | cut -c-64)  /mnt/rows" = "$before"
+    done
+done
+cp former.tar damaged.tar
+head -c 16 /dev/zero | dd of=damaged.tar bs=1 seek=1000000 conv=notrunc status=none
+if shoal volume import -q --node n1 damaged damaged.tar; then exit 1; fi
+"#;
+
+#[test]
+fn volumes_and_archives_pass_between_this_and_a_former_release() {
+    needs_root!();
+    let Some(former) = former_release() else { return };
+    let mut cluster = Cluster::hosts("ua", 3);
+    let new = cluster.lab.binary().to_owned();
+    form_with_former(&mut cluster, former.clone());
+    let home = database(&cluster).remove(0).host;
+    cluster.lab.run_binary(new);
+    restart_daemon(&cluster, "n1");
+    let nodes = if home == "n1" { "n2 n1 n2" } else { "n1 n2" };
+    let variables = [("FORMER", &*former.to_string_lossy()), ("NODES", nodes)];
+    cluster.script("n1", &variables, BETWEEN_RELEASES);
+}
+
 #[test]
 fn a_manager_goes_back_to_a_former_release_while_the_upgrade_is_unfinished() {
     needs_root!();
