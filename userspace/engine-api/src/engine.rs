@@ -27,6 +27,7 @@ use tracing::debug;
 use crate::body::holding;
 use crate::error::Error;
 use crate::execs::Lease;
+use crate::linger::linger;
 use crate::stall::IsStream;
 use crate::version::{NEWEST, Version};
 
@@ -116,6 +117,8 @@ async fn join(client: impl AsyncRead + AsyncWrite, engine: impl AsyncRead + Asyn
         () = hearing => {}
         () = telling => {}
     }
+    drop((says, is_told));
+    linger(asks).await;
 }
 
 /// What an answer says in JSON, if it is not too much.

@@ -18,6 +18,7 @@ mod drain;
 mod engine;
 mod error;
 mod execs;
+mod linger;
 mod logs;
 mod native;
 mod peer;

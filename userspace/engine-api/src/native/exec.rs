@@ -6,7 +6,6 @@
 use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{FromRequest as _, Request};
@@ -22,7 +21,6 @@ use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex, split,
 };
 use tokio::process::{Child, Command};
-use tokio::time::timeout;
 use tokio_util::io::ReaderStream;
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +29,7 @@ use crate::daemon::Daemon;
 use crate::disconnect::Disconnect;
 use crate::error::Error;
 use crate::execs::{Exec, Here, Kept, Lease, Stage};
+use crate::linger::linger;
 use crate::logs::{frame, stream_kind};
 use crate::stall::IsStream;
 use crate::terminal::{Sides, Terminal};
@@ -40,8 +39,6 @@ use crate::version::NEWEST;
 const KILLED: i32 = 137;
 /// Exit code of one that could not be started.
 const CANNOT_RUN: i32 = 126;
-/// How long a client may go on sending after its command has ended.
-const LINGER: Duration = Duration::from_secs(5);
 
 object! {
     /// What a client wants to run.
@@ -260,8 +257,7 @@ async fn serve(
         let _ = says.shutdown().await;
     }
     if let Some(hears) = hears.filter(|_| !broke_off) {
-        // A socket that is closed with unread input resets its client, which then fails.
-        let _ = timeout(LINGER, shoal_proxy::copy(hears, tokio::io::sink())).await;
+        linger(hears).await;
     }
 }
 
