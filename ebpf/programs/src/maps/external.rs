@@ -15,6 +15,9 @@ use shoal_datapath::{
 use super::snat::{BINDINGS, forget_snat};
 use super::{Maps, global_functions, increase, inner::InnerHash};
 
+/// The daemon removes each entry within a second, and every node pays for the buckets.
+const UNREACHABLE_MAX: usize = 256;
+
 #[btf_map]
 static FORWARDERS: PerCpuHashMap<
     TaskKey,
@@ -23,12 +26,8 @@ static FORWARDERS: PerCpuHashMap<
     { BPF_F_NO_PREALLOC as usize },
 > = PerCpuHashMap::new();
 #[btf_map]
-static UNREACHABLE: HashMap<
-    TaskKey,
-    u16,
-    { ENDPOINTS_MAX as usize },
-    { BPF_F_NO_PREALLOC as usize },
-> = HashMap::new();
+static UNREACHABLE: HashMap<TaskKey, u16, UNREACHABLE_MAX, { BPF_F_NO_PREALLOC as usize }> =
+    HashMap::new();
 #[btf_map]
 static BINDING_KEYS: ArrayOfMaps<InnerHash<{ size_of::<FlowKey>() }, { size_of::<SnatKey>() }>, 1> =
     ArrayOfMaps::new();
