@@ -105,7 +105,11 @@ fn a_new_task_gets_its_share_gradually() {
     cluster.responders("web", &["-p", "8080:80"]);
     let new = || share(&cluster, &HOSTS[..2], 400, |_, answer| answer.task == "web.2");
     // The first task is warm by the time that this slow start counts.
-    shoal(&cluster, "service update --quiet --update-monitor 15s web");
+    let began = std::time::Instant::now();
+    cluster.wait("the first task to be 15 s old", 30, || {
+        anyhow::ensure!(began.elapsed().as_secs() >= 15, "it is not");
+        Ok(())
+    });
     shoal(&cluster, "service update --detach --slow-start 14s --replicas 2 web");
     await_share(&cluster, "the new task's first share", (1.0, 25.0), new);
     await_share(&cluster, "a later share", (25.0, 42.0), new);
