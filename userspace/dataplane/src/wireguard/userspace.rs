@@ -16,6 +16,7 @@ use std::time::Duration;
 use hex::FromHex as _;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use rustix::process::{getpriority_process, setpriority_process};
 use shoal_routing::encryption::Key;
 use x25519_dalek::{X25519_BASEPOINT_BYTES, x25519};
 use zeroize::Zeroizing;
@@ -47,6 +48,7 @@ pub(super) fn create(dir: &Path, name: &str) -> io::Result<()> {
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
         mount(Some(dir), SOCKETS, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
+        outrank_daemon()?;
         command().arg(name).current_dir("/").process_group(0).output()
     };
     let output = std::thread::scope(|scope| scope.spawn(start).join());
@@ -56,6 +58,18 @@ pub(super) fn create(dir: &Path, name: &str) -> io::Result<()> {
     }
     let said = String::from_utf8_lossy(&output.stdout);
     Err(io::Error::other(format!("{}: {}", output.status, said.trim())))
+}
+
+/// Gives this thread, and the process that it starts, three times the daemon's share of a CPU. The
+/// process forwards the node's packets, which in the kernel would come before every thread. If it
+/// waited while the daemon plans a large change, other nodes would take this one for lost.
+fn outrank_daemon() -> io::Result<()> {
+    let of_daemon = getpriority_process(None)?;
+    // A daemon that was not allowed to raise its own priority cannot raise this one either.
+    if of_daemon < 0 {
+        setpriority_process(None, of_daemon - 5)?;
+    }
+    Ok(())
 }
 
 pub(super) fn get(dir: &Path, name: &str) -> io::Result<Option<Held>> {
