@@ -14,15 +14,13 @@ fn main() {
     let here = env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
     let out = env::var_os("OUT_DIR").expect("cargo sets it");
     let mut digest = DefaultHasher::new();
-    for (name, is_large) in
-        [("shoal.o", true), ("traced.o", true), ("root.o", false), ("steer.o", false)]
-    {
+    for name in ["shoal.o", "traced.o", "root.o", "steer.o", "accept.o"] {
         let object = Path::new(&here).join("../../ebpf/objects").join(name);
         println!("cargo::rerun-if-changed={}", object.display());
         match fs::read(&object) {
             Ok(mut bytes) => {
                 digest.write(&bytes);
-                if is_large {
+                if matches!(name, "shoal.o" | "traced.o") {
                     bytes = zstd::bulk::compress(&bytes, ZSTD_LEVEL).expect("any bytes compress");
                 }
                 fs::write(Path::new(&out).join(name), bytes).expect("cargo made the directory");

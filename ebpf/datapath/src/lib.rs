@@ -19,6 +19,8 @@
 //! | [`external`] | full NAT to servers outside the cluster |
 //! | [`steering`] | NAT inside a task, towards where its server listens |
 //! | [`respond`] | packets that the node writes itself |
+//! | [`cookie`] | SYN cookies |
+//! | [`splice`] | connections to servers that have a PROXY header or a cookie |
 //! | [`ipsec`] | the guard that keeps what IPsec must protect from leaving in the clear |
 //! | [`runs`] | XDP's cache of its decisions on large segments |
 //! | [`hooks`] | attached programs: start reading at `hooks/fast_path.rs` |
@@ -36,6 +38,7 @@
 pub mod abi;
 pub mod bypass;
 pub mod conntrack;
+pub mod cookie;
 pub mod external;
 pub mod handover;
 pub mod hash;
@@ -48,7 +51,9 @@ mod reason;
 pub mod respond;
 pub mod runs;
 pub mod search;
+mod siphash;
 mod skb;
+pub mod splice;
 pub mod stages;
 pub mod steering;
 mod tables;
@@ -62,7 +67,9 @@ pub mod word;
 
 pub use conntrack::{alternate_port::find_client_port, client_port::ClientPort, state::expecting};
 pub use hooks::{
+    cookie_xdp::cookie_xdp,
     decrypted_tc::decrypted_tc,
+    external_xdp::{from_server_xdp, to_server_xdp},
     host_tc::host_tc,
     ingress_tc::ingress_tc,
     ingress_xdp::{general_xdp, ingress_xdp},

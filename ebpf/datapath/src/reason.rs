@@ -390,6 +390,26 @@ reasons! {
     ExternalAborted = 141, "external_aborted", Rejected;
     /// A forwarder rejected it: it is the external backend's segment of such a connection.
     ExternalAbortedResponse = 142, "external_aborted_response", Rejected;
+    /// XDP sent it to an external backend.
+    XdpToServer = 143, "xdp_to_server", Sent;
+    /// XDP sent an external backend's segment to its client.
+    XdpFromServer = 144, "xdp_from_server", Sent;
+    /// Also counted: a flow to an external backend that is missing from the access log, because its
+    /// table was full.
+    ExternalUnlogged = 145, "external_unlogged", Extra;
+    /// A forwarder rejected it: its connection would lack the PROXY header, because the node has
+    /// not seen its handshake, or has no room for it.
+    SpliceLost = 146, "splice_lost", Rejected;
+    /// A forwarder dropped it: a fragment, or a segment that does not fit the handshake, of a
+    /// connection with a PROXY header or a SYN cookie.
+    SpliceUnexpected = 147, "splice_unexpected", Dropped;
+
+    /// XDP answered a SYN with a cookie.
+    XdpCookie = 148, "xdp_cookie", Sent;
+    /// TC at the uplink answered a SYN with a cookie.
+    TcCookie = 149, "tc_cookie", Sent;
+    /// Also counted: a segment whose cookie has opened a flow.
+    FlowCookie = 150, "flow_cookie", Extra;
 }
 
 impl Reason {

@@ -1,10 +1,8 @@
 //! The tables that a packet is looked up in: maps in the kernel, collections in the test bed.
 
-use crate::{
-    external::ExternalTables, respond::RespondTables, runs::RunTables, search::SearchTables,
-};
+use crate::{respond::RespondTables, runs::RunTables, search::SearchTables, splice::SpliceTables};
 
 /// The tables of all directories, for hooks and stages. No method blocks or fails half-way.
-pub trait Tables: ExternalTables + RespondTables + RunTables + SearchTables {}
+pub trait Tables: SpliceTables + RespondTables + RunTables + SearchTables {}
 
-impl<T: ExternalTables + RespondTables + RunTables + SearchTables> Tables for T {}
+impl<T: SpliceTables + RespondTables + RunTables + SearchTables> Tables for T {}

@@ -2,10 +2,10 @@
 #![allow(unsafe_code, reason = "aya's marker for plain bytes is an unsafe trait")]
 
 use crate::abi::{
-    AddressLink, Backend, Binding, BoundKey, CachedEndpoint, Client, Config, Connections, Counter,
-    Endpoint, EndpointKey, Flow, FlowKey, FlowLogState, FlowRecord, FlowSet, FlowShape, Forwarder,
-    FragmentKey, Frontend, IpsecRules, Limit, NextHop, Node, Peer, PeerKey, Published, Ring, Run,
-    Slot, SnatEntry, SnatFlow, SnatKey, TaskKey, Uplink,
+    Account, AddressLink, Backend, Binding, BoundKey, CachedEndpoint, Client, Config, Connections,
+    Cookies, Counter, Endpoint, EndpointKey, Flow, FlowKey, FlowLogState, FlowRecord, FlowSet,
+    FlowShape, Forwarder, FragmentKey, Frontend, IpsecRules, Limit, NextHop, Node, Peer, PeerKey,
+    Published, Ring, Run, Slot, SnatEntry, SnatFlow, SnatKey, Splice, TaskKey, Uplink,
 };
 use crate::steering::TaskAddresses;
 use crate::trace::Filter;
@@ -24,6 +24,7 @@ macro_rules! plain_bytes {
 unsafe impl<const SIZE: usize> aya::Pod for Ring<SIZE> {}
 
 plain_bytes!(
+    Account,
     AddressLink,
     Backend,
     Binding,
@@ -32,6 +33,7 @@ plain_bytes!(
     Client,
     Config,
     Connections,
+    Cookies,
     Counter,
     Endpoint,
     EndpointKey,
@@ -57,6 +59,7 @@ plain_bytes!(
     PeerKey,
     Published,
     Slot,
+    Splice,
     TaskAddresses,
     TaskKey,
     Uplink,

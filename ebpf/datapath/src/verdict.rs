@@ -75,8 +75,15 @@ impl Verdict {
     pub const FRAMED: Self = Self::of(Action::Framed, 0);
     /// See [`Action::Consume`].
     pub const CONSUME: Self = Self::of(Action::Consume, 0);
-    /// XDP's hook leaves the packet to its only stage.
-    pub const GENERAL_XDP: Self = Self::of(Action::Stage, u32::MAX);
+    /// XDP's hook leaves the packet to the first of [its stages](crate::abi::XDP_STAGES). Their
+    /// indexes are inverted, so that none is the number of a [`Stage`].
+    pub const GENERAL_XDP: Self = Self::of(Action::Stage, !0);
+    /// The second.
+    pub const COOKIE_XDP: Self = Self::of(Action::Stage, !1);
+    /// The third.
+    pub const TO_SERVER_XDP: Self = Self::of(Action::Stage, !2);
+    /// The fourth.
+    pub const FROM_SERVER_XDP: Self = Self::of(Action::Stage, !3);
 
     /// See [`Action::Redirect`].
     #[inline(always)]

@@ -16,6 +16,7 @@ mod routes;
 mod skb;
 mod socket_buffer;
 mod tail_calls;
+mod tcp_options;
 #[cfg_attr(not(feature = "traced"), path = "untraced/trace.rs")]
 mod trace;
 mod xdp;
@@ -52,16 +53,22 @@ pub fn ingress_xdp(ctx: XdpContext) -> u32 {
     answer
 }
 
-/// The stage of that hook.
-#[xdp(frags)]
-#[inline(always)]
-pub fn general_xdp(ctx: XdpContext) -> u32 {
-    let mut frame = xdp::Frame::new(ctx);
-    let verdict = shoal_datapath::general_xdp(&mut frame, &Maps);
-    let answer = xdp::act(&frame, verdict);
-    trace::end(&frame);
-    answer
+/// Declares the stages of that hook.
+macro_rules! xdp_stages {
+    ($($name:ident),+) => {$(
+        #[xdp(frags)]
+        #[inline(always)]
+        pub fn $name(ctx: XdpContext) -> u32 {
+            let mut frame = xdp::Frame::new(ctx);
+            let verdict = shoal_datapath::$name(&mut frame, &Maps);
+            let answer = xdp::act(&frame, verdict);
+            trace::end(&frame);
+            answer
+        }
+    )+};
 }
+
+xdp_stages!(general_xdp, cookie_xdp, to_server_xdp, from_server_xdp);
 
 /// TC at the loopback of a task that has a name server. It uses no map.
 #[classifier]

@@ -10,7 +10,10 @@ use aya_ebpf::{
     },
     programs::TcContext,
 };
-use shoal_datapath::{Packet, Rewritable, wire::ip::Family, wire::protocol::Protocol};
+use shoal_datapath::{
+    Packet, Rewritable,
+    wire::{ip::Family, options::OPTIONS_MAX, protocol::Protocol},
+};
 
 /// `BPF_F_CURRENT_NETNS`: a socket is looked up in the packet's network namespace.
 pub const CURRENT_NETNS: u64 = u64::MAX;
@@ -66,6 +69,14 @@ impl Packet for Skb {
     #[inline(always)]
     fn payload_byte(&self, at: usize) -> u8 {
         Rewritable::word(self, at as u32 - 3) as u8
+    }
+
+    #[inline(always)]
+    fn copy_options<const N: usize>(&self, at: u32, bytes: u32, to: &mut [u8; N]) -> bool {
+        // SAFETY: the helper checks the offset, and there is room for so many bytes.
+        option_bytes::<N>(bytes).is_some_and(|bytes| unsafe {
+            bpf_skb_load_bytes(self.skb().cast(), at, to.as_mut_ptr().cast(), bytes) == 0
+        })
     }
 
     #[inline(always)]
@@ -141,6 +152,20 @@ impl Rewritable for Skb {
         // SAFETY: the helper takes numbers. It fails where there is no such sum.
         unsafe { bpf_csum_update(self.skb(), difference) };
     }
+}
+
+/// A length of TCP options that fits `N` bytes, with bounds that the verifier sees.
+#[inline(always)]
+pub fn option_bytes<const N: usize>(bytes: u32) -> Option<u32> {
+    const { assert!(N >= OPTIONS_MAX as usize) };
+    let hidden = |mut value: u64| {
+        // The compiler would test another register than the one that it passes.
+        // SAFETY: it changes nothing.
+        unsafe { core::arch::asm!("{0} = {0}", inout(reg) value, options(nomem, nostack)) };
+        value
+    };
+    let last = hidden(bytes.wrapping_sub(1).into());
+    (last < OPTIONS_MAX.into()).then(|| hidden(last) as u32 + 1)
 }
 
 /// UDP's checksum of zero means "none": it stays, and no computed one becomes it.

@@ -2,6 +2,7 @@
 //! task's sockets and to two maps. No decision is made here.
 #![no_std]
 #![no_main]
+#![feature(asm_experimental_arch)]
 
 mod panic;
 mod socket_buffer;

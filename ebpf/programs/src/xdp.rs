@@ -7,21 +7,21 @@ use aya_ebpf::{
     bindings::xdp_action::{XDP_DROP, XDP_PASS, XDP_TX},
     bindings::xdp_md,
     btf_maps::{Array, ProgramArray},
-    helpers::{bpf_xdp_adjust_head, bpf_xdp_get_buff_len},
+    helpers::{bpf_xdp_adjust_head, bpf_xdp_adjust_tail, bpf_xdp_get_buff_len, bpf_xdp_load_bytes},
     macros::btf_map,
     programs::XdpContext,
 };
 use shoal_datapath::{
     Action, MacWords, Packet, RouteQuery, Verdict,
-    abi::{VNI_INGRESS, XDP_NICS_MAX},
+    abi::{VNI_INGRESS, XDP_NICS_MAX, XDP_STAGES},
     node::NodeTables as _,
     wire::ip::unmapped,
 };
 
-use crate::{maps::Maps, notes, routes::next_hop, skb::TEST};
+use crate::{maps::Maps, notes, routes::next_hop, skb::TEST, socket_buffer::option_bytes};
 
 #[btf_map]
-static XDP_STAGE: ProgramArray<1> = ProgramArray::new();
+static XDP_STAGE: ProgramArray<{ XDP_STAGES.len() }> = ProgramArray::new();
 #[btf_map]
 static XDP_NICS: Array<u32, { XDP_NICS_MAX as usize }> = Array::new();
 
@@ -82,6 +82,14 @@ impl Packet for Frame {
     }
 
     #[inline(always)]
+    fn copy_options<const N: usize>(&self, at: u32, bytes: u32, to: &mut [u8; N]) -> bool {
+        // SAFETY: the helper checks the offset, and there is room for so many bytes.
+        option_bytes::<N>(bytes).is_some_and(|bytes| unsafe {
+            bpf_xdp_load_bytes(self.ctx.as_ptr().cast(), at, to.as_mut_ptr().cast(), bytes) == 0
+        })
+    }
+
+    #[inline(always)]
     fn holds(&self, bytes: u32) -> bool {
         if self.length() >= bytes {
             return true;
@@ -116,6 +124,13 @@ impl shoal_datapath::Frame for Frame {
     fn shrink(&mut self, bytes: u32) -> bool {
         // SAFETY: as above.
         unsafe { bpf_xdp_adjust_head(self.ctx.as_ptr().cast(), bytes as i32) == 0 }
+    }
+
+    #[inline(always)]
+    fn set_length(&mut self, bytes: u32) -> bool {
+        let more = bytes.wrapping_sub(self.length()) as i32;
+        // SAFETY: as above.
+        more == 0 || unsafe { bpf_xdp_adjust_tail(self.ctx.as_ptr().cast(), more) == 0 }
     }
 
     #[inline(always)]
@@ -168,7 +183,7 @@ pub fn act(frame: &Frame, verdict: Verdict) -> u32 {
         }
         Action::Stage => {
             // SAFETY: nothing here needs to be dropped.
-            unsafe { XDP_STAGE.tail_call(&frame.ctx, 0) };
+            unsafe { XDP_STAGE.tail_call(&frame.ctx, !verdict.interface) };
             XDP_PASS
         }
         _ => {

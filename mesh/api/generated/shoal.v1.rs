@@ -144,6 +144,13 @@ pub struct Balancing {
     /// The connections to an external backend are reset when it fails its check.
     #[prost(bool, tag = "8")]
     pub resets_unready: bool,
+    /// Where the flows to external backends are logged: `journald`, `syslog`, or the URL of a syslog
+    /// server.
+    #[prost(string, tag = "9")]
+    pub access_log: ::prost::alloc::string::String,
+    /// New connections go to the tasks that have the fewest open ones.
+    #[prost(bool, tag = "10")]
+    pub by_connections: bool,
 }
 /// A service's external backends.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -171,6 +178,9 @@ pub struct ExternalBackend {
     /// Never set in a spec: the DNS name that has resolved to `address`.
     #[prost(string, tag = "4")]
     pub name: ::prost::alloc::string::String,
+    /// Its TCP connections begin with a header of the PROXY protocol, version 2.
+    #[prost(bool, tag = "5")]
+    pub proxy_protocol: bool,
 }
 /// What the DNS name of an external backend has resolved to.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -721,6 +731,9 @@ pub struct TaskSpec {
     /// With start-first, the task may write to its volumes while the one that it replaces does.
     #[prost(bool, tag = "20")]
     pub volume_overlap: bool,
+    /// Of a forwarder, as in `ExternalBackend`. Its `log_driver` takes its access log.
+    #[prost(bool, tag = "21")]
+    pub proxy_protocol: bool,
 }
 /// How an update replaces tasks.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -2032,6 +2045,41 @@ pub struct Service {
         ::prost::alloc::string::String,
         ResolvedName,
     >,
+    /// Set during a flood, and for a minute afterwards.
+    #[prost(message, optional, tag = "23")]
+    pub syn_flood: ::core::option::Option<SynFlood>,
+}
+/// A SYN flood against a service's published ports, which the nodes answer with SYN cookies.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SynFlood {
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<CookieKey>,
+    /// By the leader's clock.
+    #[prost(uint64, tag = "2")]
+    pub started_at_ns: u64,
+    /// 0 while it lasts. The figures below are set with this.
+    #[prost(uint64, tag = "3")]
+    pub ended_at_ns: u64,
+    /// The SYNs that no handshake has followed, and the connections that cookies have opened.
+    #[prost(uint64, tag = "4")]
+    pub forged: u64,
+    #[prost(uint64, tag = "5")]
+    pub connections: u64,
+    /// The highest number of forged SYNs per second.
+    #[prost(uint64, tag = "6")]
+    pub peak_rate: u64,
+}
+/// What all nodes sign a service's SYN cookies with.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CookieKey {
+    /// Random, and not 0. Nodes name the key by it.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// Secret, so both are 0 in what users read.
+    #[prost(fixed64, tag = "2")]
+    pub low: u64,
+    #[prost(fixed64, tag = "3")]
+    pub high: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskStatus {
@@ -3140,6 +3188,46 @@ pub struct ReportUsageResponse {
         u32,
     >,
 }
+/// What the leader steers new connections by. A node sends it twice a second, and only while it has
+/// a part in a service that is balanced by connections or is under a SYN flood.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TrafficReport {
+    /// The time since the node's last report, which the counts below are of.
+    #[prost(uint64, tag = "1")]
+    pub elapsed_ns: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<TaskLoad>,
+    #[prost(message, repeated, tag = "3")]
+    pub cookies: ::prost::alloc::vec::Vec<CookieTraffic>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TaskLoad {
+    #[prost(string, tag = "1")]
+    pub task_id: ::prost::alloc::string::String,
+    /// Its open connections, and those that it has accepted in that time.
+    #[prost(uint64, tag = "2")]
+    pub open: u64,
+    #[prost(uint64, tag = "3")]
+    pub accepted: u64,
+    /// Forged SYNs per second that reach it, if they are enough for a flood.
+    #[prost(uint64, tag = "4")]
+    pub forged_rate: u64,
+    /// The `CookieKey.id` whose cookies it accepts, or 0.
+    #[prost(uint64, tag = "5")]
+    pub cookie_key: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CookieTraffic {
+    #[prost(string, tag = "1")]
+    pub service_id: ::prost::alloc::string::String,
+    /// The SYNs that got a cookie, and the connections that cookies have opened.
+    #[prost(uint64, tag = "2")]
+    pub cookies: u64,
+    #[prost(uint64, tag = "3")]
+    pub connections: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportTrafficResponse {}
 /// A part of a sorted list.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Page {
@@ -3477,7 +3565,7 @@ pub struct FlowEvent {
     /// By the node's clock.
     #[prost(uint64, tag = "1")]
     pub time_ns: u64,
-    /// `accepted`, `refused`, `closed`, `client-reset`, `task-reset` or `stale`.
+    /// `accepted`, `refused`, `closed`, `client-reset`, `task-reset`, `stale`, `no-task` or `ended`.
     #[prost(string, tag = "2")]
     pub event: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -3497,6 +3585,33 @@ pub struct FlowEvent {
     /// 0 if the handshake was not timed.
     #[prost(uint64, tag = "9")]
     pub handshake_ns: u64,
+    /// Only with `ended`.
+    #[prost(message, optional, tag = "10")]
+    pub access: ::core::option::Option<AccessRecord>,
+}
+/// What is known of a flow to an external backend once it has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessRecord {
+    /// `tcp` or `udp`.
+    #[prost(string, tag = "1")]
+    pub protocol: ::prost::alloc::string::String,
+    /// ADDRESS:PORT of the node as the server sees it, and the same of the server.
+    #[prost(string, tag = "2")]
+    pub snat: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub backend: ::prost::alloc::string::String,
+    /// The payload from the client, and the one to it, with retransmissions.
+    #[prost(uint64, tag = "4")]
+    pub received_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub sent_bytes: u64,
+    /// From its first packet to its last.
+    #[prost(uint64, tag = "6")]
+    pub duration_ns: u64,
+    /// `client-close`, `server-close`, `client-reset`, `server-reset`, `refused`, `no-response`,
+    /// `idle` or `aborted`.
+    #[prost(string, tag = "7")]
+    pub end: ::prost::alloc::string::String,
 }
 /// Names sort in ascending order, figures in descending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -7621,6 +7736,9 @@ pub struct RouteService {
     pub bound_ports: ::prost::alloc::vec::Vec<PortConfig>,
     #[prost(message, optional, tag = "12")]
     pub balancing: ::core::option::Option<Balancing>,
+    /// As in `Service.syn_flood`.
+    #[prost(message, optional, tag = "13")]
+    pub cookie_key: ::core::option::Option<CookieKey>,
 }
 /// All floating IPs. It has no key.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7747,6 +7865,12 @@ pub struct RouteBackend {
     /// The task is a member of a clustered service, so its address never leads to another task.
     #[prost(bool, tag = "19")]
     pub has_identity: bool,
+    /// Its service is under a SYN flood, and it accepts cookies: nodes answer its SYNs themselves.
+    #[prost(bool, tag = "20")]
+    pub gets_cookies: bool,
+    /// With `Balancing.by_connections`, the percentage of its usual share that it gets. 0 means 100.
+    #[prost(uint32, tag = "21")]
+    pub load_percent: u32,
 }
 /// Names by which tasks on the same network find a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8142,6 +8266,30 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportUsage"));
             self.inner.unary(req, path, codec).await
         }
+        pub async fn report_traffic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TrafficReport>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTrafficResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/ReportTraffic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportTraffic"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8191,6 +8339,13 @@ pub mod dispatcher_server {
             request: tonic::Request<super::NodeSample>,
         ) -> std::result::Result<
             tonic::Response<super::ReportUsageResponse>,
+            tonic::Status,
+        >;
+        async fn report_traffic(
+            &self,
+            request: tonic::Request<super::TrafficReport>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReportTrafficResponse>,
             tonic::Status,
         >;
     }
@@ -8477,6 +8632,49 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportUsageSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/ReportTraffic" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportTrafficSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::TrafficReport>
+                    for ReportTrafficSvc<T> {
+                        type Response = super::ReportTrafficResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TrafficReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::report_traffic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportTrafficSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -24,8 +24,8 @@ pub struct User(pub String);
 pub struct Message {
     /// `service`, `node`, `network`, `secret`, `config`, `address`, `volume` or `task`.
     pub kind: &'static str,
-    /// `create`, `update` or `remove`; of a task one of [`TASK_ACTIONS`]; of a volume
-    /// `empty`, `outdated`, `move` or `release`.
+    /// `create`, `update` or `remove`; of a service also `flood`; of a task one of
+    /// [`TASK_ACTIONS`]; of a volume `empty`, `outdated`, `move` or `release`.
     pub action: &'static str,
     /// Of the object.
     pub id: String,
@@ -89,7 +89,9 @@ impl Message {
                 action = "remove";
             }
             (Of::Service(new), None) if new.pending_delete => return None,
-            (Of::Service(new), Some(Of::Service(old))) => service(&mut attributes, old, new),
+            (Of::Service(new), Some(Of::Service(old))) => {
+                action = service_change(&mut attributes, old, new)?;
+            }
             (Of::Node(new), Some(Of::Node(old))) => node(&mut attributes, old, new),
             (Of::Network(new), Some(Of::Network(old))) if new.spec == old.spec => return None,
             _ => {}
@@ -202,6 +204,30 @@ pub fn time(event: &Event) -> Option<u64> {
     (at != 0).then_some(at)
 }
 
+/// A SYN flood is one event, at its end.
+fn service_change(
+    attributes: &mut BTreeMap<&'static str, String>,
+    old: &Service,
+    new: &Service,
+) -> Option<&'static str> {
+    service(attributes, old, new);
+    if let Some(flood) = new.syn_flood.filter(|it| it.ended_at_ns != 0)
+        && old.ongoing_flood().is_some()
+    {
+        let figures = [
+            ("seconds", flood.duration().as_secs()),
+            ("forged", flood.forged),
+            ("peakrate", flood.peak_rate),
+            ("connections", flood.connections),
+        ];
+        attributes.extend(figures.map(|(key, figure)| (key, figure.to_string())));
+        return Some("flood");
+    }
+    let is_only_flood = old.syn_flood != new.syn_flood
+        && *old == Service { meta: old.meta, syn_flood: old.syn_flood, ..new.clone() };
+    (!is_only_flood).then_some("update")
+}
+
 fn service(attributes: &mut BTreeMap<&'static str, String>, old: &Service, new: &Service) {
     let image = |service: &Service| {
         let task = service.spec.as_ref().and_then(|spec| spec.task.as_ref());
@@ -301,6 +327,22 @@ mod tests {
              replicas.old=3 updatestate.new=updating updatestate.old=unknown"
         );
         assert_eq!(update.time_ns, 2);
+    }
+
+    #[test]
+    fn a_flood_is_one_event() {
+        let begun = crate::SynFlood { started_at_ns: 1_000_000_000, ..<_>::default() };
+        let (ended_at_ns, forged, connections, peak_rate) = (9_000_000_000, 8_960, 40, 1_500);
+        let ended = crate::SynFlood { ended_at_ns, forged, connections, peak_rate, ..begun };
+        let states = [None, Some(begun), Some(ended), None]
+            .map(|syn_flood| Service { syn_flood, ..web(1, "a", UpdateState::None) });
+        let events = states.array_windows().filter_map(|[old, new]| {
+            told(EventAction::Update, new.clone(), Some(old.clone().into()))
+        });
+        assert_eq!(
+            Vec::from_iter(events.map(|it| line(&it))),
+            ["service flood s connections=40 forged=8960 name=web peakrate=1500 seconds=8"]
+        );
     }
 
     #[test]

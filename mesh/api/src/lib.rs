@@ -47,13 +47,13 @@ pub use networking::network::{
     BRIDGE, HOST_GATEWAY, MTU_OPTION, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
 };
 pub use networking::network_members::Everybody;
-pub use networking::{access, address, bypass, deny_list, encryption, names, xdp};
+pub use networking::{access, address, bypass, deny_list, encryption, names, syn_flood, xdp};
 pub use objects::DATA_PATH_PORT;
 pub use shared::Shared;
 pub use spec::ports::single_ports;
 pub use spec::{
-    api_access, autoscale, balancing, constraint, defaults, dirty, external, labels, linux, probe,
-    readiness, schedule, template,
+    access_log, api_access, autoscale, balancing, constraint, defaults, dirty, external, labels,
+    linux, probe, readiness, schedule, template,
 };
 pub use storage::files::FileKind;
 pub use storage::{local_volume, stamp, volume_use, writers};

@@ -94,12 +94,15 @@ impl Cluster {
 }
 
 impl Service {
-    /// The service without the logins for its images' registries. It stays visible that there is a
-    /// login.
+    /// The service without the logins for its images' registries, and without the key of its SYN
+    /// cookies. It stays visible that there is a login.
     #[must_use]
     pub fn redacted(mut self) -> Self {
         for spec in [&mut self.spec, &mut self.previous_spec].into_iter().flatten() {
             hide_login(&mut spec.task);
+        }
+        if let Some(key) = self.syn_flood.as_mut().and_then(|it| it.key.as_mut()) {
+            (key.low, key.high) = (0, 0);
         }
         self
     }

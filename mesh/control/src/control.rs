@@ -10,7 +10,7 @@ use shoal_api::id::IdSource;
 use shoal_api::time::Timestamp;
 use shoal_api::{
     Assignments, Batch, EncryptionReport, JoinRequest, NodeProgress, Obstacle, Reachability,
-    SessionRequest, TaskSample, TaskStatusUpdate, VolumeReport, Write,
+    SessionRequest, TaskSample, TaskStatusUpdate, TrafficReport, VolumeReport, Write,
 };
 
 use crate::answer::WriteAnswer;
@@ -162,6 +162,13 @@ pub enum Input {
         caller: String,
         /// One for each task.
         samples: Vec<TaskSample>,
+    },
+    /// A node reports the traffic that the leader steers new connections by.
+    Traffic {
+        /// Node id of the caller's certificate. Figures of other nodes' tasks are ignored.
+        caller: String,
+        /// The figures.
+        report: TrafficReport,
     },
     /// The leader has looked up the DNS name of an external backend.
     Resolved {
@@ -344,7 +351,8 @@ impl Control {
     /// What to send on each open session now: first the complete set of assignments, then changes.
     /// To be called after every step, committed or without a batch.
     pub fn assignments(&mut self, store: &Store) -> Vec<(String, Assignments)> {
-        self.roles.dispatcher_mut().assignments(store)
+        let steering = self.roles.traffic.role.take_changes();
+        self.roles.dispatcher_mut().assignments(store, steering)
     }
 
     /// Certificate policies that changed since each open session was told: what the node's
@@ -426,6 +434,9 @@ impl Control {
             Input::Usage { caller, samples } => {
                 step.log.extend(self.roles.canaries.heard(draft, &caller, &samples));
                 return self.roles.autoscaler_mut().heard(draft, &caller, samples);
+            }
+            Input::Traffic { caller, report } => {
+                return self.roles.traffic.role.heard(draft, &caller, &report);
             }
             Input::Resolved { service_id, name, lookup } => {
                 return backend_names::resolved(draft, &service_id, &name, lookup);

@@ -49,6 +49,7 @@ mod scheduler;
 mod service_status;
 mod services;
 mod store;
+mod traffic;
 mod volume_refusal;
 mod volumes;
 mod writes;

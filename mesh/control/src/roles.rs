@@ -21,6 +21,7 @@ use crate::reconcilers::root_rotation::RootRotationReconciler;
 use crate::role::{Role, Seat, StepContext};
 use crate::scheduler::Scheduler;
 use crate::store::Store;
+use crate::traffic::Traffic;
 use crate::volumes::{Binder, Inventory};
 
 /// Turns of each role in one step. What is left after them waits for the next step.
@@ -37,6 +38,8 @@ pub(crate) struct Roles {
     pub(crate) encryptor: Seat<Encryptor>,
     /// Takes the nodes' lists of volumes.
     pub(crate) inventory: Seat<Inventory>,
+    /// Takes the nodes' traffic reports. It comes last, to see what becomes of the tasks.
+    pub(crate) traffic: Seat<Traffic>,
     /// Acts only on the nodes' samples, so it has no turns.
     pub(crate) canaries: CanaryWatch,
     /// The others, in the order of their turns.
@@ -50,6 +53,7 @@ impl Roles {
             autoscaler: Seat::new(Autoscaler::default()),
             encryptor: Seat::new(Encryptor::default()),
             inventory: Seat::new(Inventory::default()),
+            traffic: Seat::new(Traffic::default()),
             canaries: CanaryWatch::default(),
             others: vec![
                 // Marks tasks whose node no longer fits, and the orchestrators replace them.
@@ -118,11 +122,12 @@ impl Roles {
     /// When a role must have a turn even if nothing changes.
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
         let others = self.others.iter().filter_map(|seat| seat.role.deadline());
-        let first: [&dyn Role; 4] = [
+        let first: [&dyn Role; 5] = [
             &self.dispatcher.role,
             &self.autoscaler.role,
             &self.encryptor.role,
             &self.inventory.role,
+            &self.traffic.role,
         ];
         others.chain(first.into_iter().filter_map(Role::deadline)).min()
     }
@@ -131,7 +136,8 @@ impl Roles {
     fn seats(&mut self) -> impl Iterator<Item = &mut Seat<dyn Role>> {
         let first: [&mut Seat<dyn Role>; 4] =
             [&mut self.dispatcher, &mut self.autoscaler, &mut self.encryptor, &mut self.inventory];
-        first.into_iter().chain(self.others.iter_mut().map(|seat| &mut **seat))
+        let last: &mut Seat<dyn Role> = &mut self.traffic;
+        first.into_iter().chain(self.others.iter_mut().map(|seat| &mut **seat)).chain([last])
     }
 }
 

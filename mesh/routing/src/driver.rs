@@ -63,6 +63,17 @@ pub struct TaskLink {
     pub published: Vec<(u16, u16, Option<IpAddr>)>,
 }
 
+/// What a forwarder does with its flows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardTo {
+    /// Where they go.
+    pub server: Server,
+    /// Whether each TCP connection begins with a PROXY header.
+    pub sends_proxy_header: bool,
+    /// Whether each flow has an [account](crate::meter::Account).
+    pub has_access_log: bool,
+}
+
 /// A task's interface, as it is in the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskPort {
@@ -148,6 +159,10 @@ pub enum Translation {
 pub type Steer =
     Arc<dyn Fn(BorrowedFd<'_>, u8, Translation) -> Result<(), DriverError> + Send + Sync>;
 
+/// Lets a task accept SYN cookies, or with `false` ends that. It takes the same as [`Steer`].
+pub type AcceptCookies =
+    Arc<dyn Fn(BorrowedFd<'_>, u8, bool) -> Result<(), DriverError> + Send + Sync>;
+
 /// The parts of a data plane that other threads use. Each is `None` if the data plane lacks it.
 #[derive(Clone, Default)]
 pub struct DataplaneHandles {
@@ -165,6 +180,8 @@ pub struct DataplaneHandles {
     pub bypass: Option<BypassReader>,
     /// Leads published ports to a server that does not listen on all addresses.
     pub steer: Option<Steer>,
+    /// Prepares a task for a SYN flood.
+    pub accept_cookies: Option<AcceptCookies>,
 }
 
 /// Why a driver failed. The message names the map, interface or link, and all causes.
@@ -214,12 +231,12 @@ pub trait DataplaneDriver: Send + 'static {
         netns: BorrowedFd<'_>,
     ) -> Pending<Result<TaskPort, DriverError>>;
 
-    /// Gives a forwarder one of its networks: what is delivered to it goes to `server`.
+    /// Gives a forwarder one of its networks: what is delivered to it goes to its server.
     ///
     /// # Errors
     /// A table could not be written.
-    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), DriverError> {
-        let _ = (link, server);
+    fn forward(&mut self, link: &TaskLink, to: ForwardTo) -> Result<(), DriverError> {
+        let _ = (link, to);
         Ok(())
     }
 

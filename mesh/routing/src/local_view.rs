@@ -77,6 +77,8 @@ pub struct LocalView {
     pub backends: BTreeMap<u32, Condition>,
     /// What keeps this node from passing health checks, whatever its routes are.
     pub unhealthy: Option<Unhealthy>,
+    /// It has no session with a manager.
+    pub is_alone: bool,
 }
 
 impl LocalView {
@@ -150,7 +152,7 @@ mod tests {
         let mut members: Vec<_> = (1..).zip(states).map(member).collect();
         let (nodes, backends) =
             (nodes.iter().copied().collect(), backends.iter().copied().collect());
-        let local_view = LocalView { nodes, backends, unhealthy: None };
+        let local_view = LocalView { nodes, backends, ..LocalView::default() };
         let reach = local_view.choose(&mut members, |number| u16::try_from(number).unwrap());
         (members.iter().filter(|it| it.state == Active).map(|it| it.number).collect(), reach)
     }

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 pub use shoal_datapath::Reason;
 pub use shoal_datapath::abi::{
-    ConnectionEvent, Connections, Counter, FlowKey, FlowRecord, HANDSHAKE_BOUNDS, TaskKey,
+    Account, CLOSED, ConnectionEvent, Connections, Counter, FlowKey, FlowRecord, HANDSHAKE_BOUNDS,
+    LOGS_ENDS, TaskKey,
 };
+pub use shoal_datapath::wire::protocol::UDP;
 
 /// How full a table is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,7 +105,8 @@ pub trait Meter: Debug + Send + Sync {
 
     /// Logs connection events for the next few seconds, and no others.
     ///
-    /// * `tasks` - each with the [bits](ConnectionEvent::bit) of its events. None ends the log.
+    /// * `tasks` - each with the [bits](ConnectionEvent::bit) of its events, and with
+    ///   [`LOGS_ENDS`] if a forwarder's new flows get accounts. None ends the log.
     ///
     /// # Errors
     /// Which map could not be written.
@@ -112,4 +115,17 @@ pub trait Meter: Debug + Send + Sync {
     /// Takes the records that were logged, with their times since the Unix epoch, and the number
     /// of those that were lost.
     fn take_flows(&self) -> (Vec<FlowRecord>, u64);
+
+    /// Takes the accounts that the programs have closed, of the wanted forwarders. It looks at
+    /// `max` at most. Here and below, their times are since the Unix epoch.
+    fn take_ended(&self, max: usize, is_wanted: &dyn Fn(TaskKey) -> bool) -> Vec<Account>;
+
+    /// The same for the flows that have ended without a last packet. This walks the accounts.
+    fn take_abandoned(&self, max: usize, is_wanted: &dyn Fn(TaskKey) -> bool) -> Vec<Account>;
+
+    /// The same for all flows of a forwarder that ends.
+    fn take_all_accounts(&self, forwarder: TaskKey) -> Vec<Account>;
+
+    /// The SYN cookies that this node has sent for a ring, and those that it has accepted.
+    fn cookies(&self, ring: u16) -> Option<[u64; 2]>;
 }

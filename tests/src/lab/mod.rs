@@ -26,6 +26,7 @@ pub mod engine;
 pub mod faults;
 mod firewall;
 pub mod floating;
+pub mod flood;
 mod form;
 mod hosts;
 pub mod http;

@@ -1,13 +1,15 @@
-//! The tables of forwarders and their bindings, for both runs of a case.
+//! The tables of forwarders, their flows and SYN cookies, for both runs of a case.
 
 use std::collections::BTreeMap;
 
-use shoal_datapath::abi::{Binding, FlowKey, Forwarder, GROWING_MIN, SnatKey, TaskKey};
+use shoal_datapath::abi::{
+    Account, Binding, Cookies, FlowKey, Forwarder, GROWING_MIN, SnatKey, Splice, TaskKey,
+};
 
 /// Bindings that the test bed has room for.
 pub const CAPACITY: usize = GROWING_MIN as usize / 4;
 
-/// `FORWARDERS`, `BINDINGS` and `BINDING_KEYS`.
+/// The content of those maps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tables {
     /// With the traffic of all CPUs.
@@ -18,6 +20,14 @@ pub struct Tables {
     pub bindings: BTreeMap<SnatKey, Binding>,
     /// By flow.
     pub keys: BTreeMap<FlowKey, SnatKey>,
+    /// By flow.
+    pub splices: BTreeMap<FlowKey, Splice>,
+    /// The open accounts, by flow.
+    pub accounts: BTreeMap<FlowKey, Account>,
+    /// The closed ones.
+    pub ended: Vec<Account>,
+    /// By service, with the counts of all CPUs.
+    pub cookies: BTreeMap<u16, Cookies>,
 }
 
 impl Tables {

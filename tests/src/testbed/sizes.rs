@@ -8,10 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result, ensure};
 use aya::programs::ProgramInfo;
 use serde::{Deserialize, Serialize};
-use shoal_datapath::abi::{
-    Stage,
-    programs::{GENERAL_XDP, IPSEC_TC},
-};
+use shoal_datapath::abi::{Stage, XDP_STAGES, programs::IPSEC_TC};
 
 use super::Hook;
 use super::kernel::Loaded;
@@ -92,7 +89,7 @@ pub fn measure_object(object: &str) -> Result<Sizes> {
     let (mut programs, mut refused) = (BTreeMap::new(), Vec::new());
     let stages = Stage::ALL.iter().flat_map(|stage| stage.programs()).map(|(_, name)| name);
     for name in
-        Hook::ALL.map(Hook::program).into_iter().chain([IPSEC_TC, GENERAL_XDP]).chain(stages)
+        Hook::ALL.map(Hook::program).into_iter().chain([IPSEC_TC]).chain(XDP_STAGES).chain(stages)
     {
         match loaded.info(name) {
             Ok(info) => _ = programs.insert(name.to_owned(), Size::of(&info)),

@@ -115,8 +115,9 @@ fn a_known_flows_packet_costs_few_lookups_and_no_search() {
 fn xdps_short_program_takes_plain_requests_and_agrees_with_the_general_one() {
     let mut cases = cases::all();
     cases.retain(|case| case.hook == Hook::IngressXdp);
-    let is_response =
-        |reason: &Reason| matches!(reason, Reason::XdpReturned | Reason::BypassReturned);
+    let is_response = |reason: &Reason| {
+        matches!(reason, Reason::XdpReturned | Reason::BypassReturned | Reason::XdpFromServer)
+    };
     for case in cases.iter().filter(|case| !case.expected.reasons.keys().any(is_response)) {
         let expected = (case.expected.verdict, case.expected.packet.clone());
         assert_eq!(host::by_general_xdp(case), expected, "{}", case.name);

@@ -41,6 +41,9 @@ fn check_hook(hook: Hook) {
     };
     run(&cases, Placement::Sets);
     let with_flows = cases.iter().filter(|case| !case.expected.flows.is_empty());
+    // XDP looks only into the sets, and leaves every other flow to TC.
+    let needs_set = |it: &Reason| matches!(it, Reason::XdpToServer | Reason::XdpFromServer);
+    let with_flows = with_flows.filter(|case| !case.expected.reasons.keys().any(needs_set));
     let with_flows: Vec<Case> = with_flows.cloned().collect();
     for (nth, placement) in
         [Placement::Overflow, Placement::Disabled, Placement::Inherited].into_iter().enumerate()

@@ -255,6 +255,7 @@ impl Agent {
             dataplane: dataplane.clone(),
             name_server: NameServer::start(options, tasks.clone(), dataplane.names.clone()),
             steer: handles.steer,
+            accept_cookies: handles.accept_cookies,
             peers: Some(peers.clone()),
             files,
             reporter: Reporter::default(),

@@ -15,7 +15,7 @@ use shoal_api::external::{Server, target_ports};
 use shoal_api::{Attachment, EngineNetworks, Protocol, Task, single_ports};
 use shoal_dns::name_server::{NameServer, Registration};
 use shoal_routing::TaskLink;
-use shoal_routing::driver::EGRESS_ADDRESS;
+use shoal_routing::driver::{EGRESS_ADDRESS, ForwardTo};
 use shoal_routing::keys::parse_mac;
 
 use crate::dataplane::{DataplaneClient, DataplaneError};
@@ -82,9 +82,15 @@ pub(crate) async fn forward(
 ) -> Result<(), NetworkError> {
     let targets = target_ports(&task.ports).into_iter().filter_map(|it| u16::try_from(it).ok());
     let published = Vec::from_iter(targets.map(|port| (port, port, None)));
+    let spec = task.spec.as_deref();
+    let to = ForwardTo {
+        server,
+        sends_proxy_header: spec.is_some_and(|it| it.proxy_protocol),
+        has_access_log: spec.is_some_and(|it| it.log_driver.is_some()),
+    };
     for attachment in &task.attachments {
         let link = TaskLink { published: published.clone(), ..task_link(task, attachment, 0)? };
-        dataplane.forward(link, server).await?;
+        dataplane.forward(link, to).await?;
     }
     Ok(())
 }

@@ -222,6 +222,7 @@ mod tests {
             name_server: NameServer::start(<_>::default(), dir.to_owned(), dataplane.names.clone()),
             dataplane,
             steer: None,
+            accept_cookies: None,
             peers: None,
             files: TaskFiles::open(dir.to_owned()).unwrap(),
             reporter: <_>::default(),

@@ -70,4 +70,11 @@ impl Dataplane {
         let paths = self.wanted.as_ref().and_then(|plan| plan.encryption.task_paths());
         Mtus::of(link, carried, self.options.data_path_addr.is_ipv4(), paths)
     }
+
+    /// The largest packet that fits the ingress network.
+    pub(crate) fn ingress_mtu(&self) -> u32 {
+        let paths = self.wanted.as_ref().and_then(|plan| plan.encryption.task_paths());
+        let underlay = (self.uplinks.least_mtu(), self.options.data_path_addr.is_ipv4());
+        Mtus::on(Some(0), None, underlay, paths).least()
+    }
 }

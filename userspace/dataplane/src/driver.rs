@@ -8,17 +8,17 @@ use std::time::Instant;
 use async_trait::async_trait;
 use futures::TryFutureExt as _;
 use shoal_datapath::Reason;
-use shoal_datapath::abi::{Backend, Frontend, Slot};
+use shoal_datapath::abi::{Backend, Cookies, Frontend, Slot};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
 use shoal_routing::driver::{
-    DataplaneHandles, Digests, DriverError, Filter, KernelReport, Pending, Server,
+    DataplaneHandles, Digests, DriverError, Filter, ForwardTo, KernelReport, Pending,
 };
 use shoal_routing::{DataplaneDriver, Detachment, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
 use crate::attach::clsact::clsact_handle;
-use crate::attach::{steer::Steerer, xdp_judge};
+use crate::attach::{accept::Acceptor, steer::Steerer, xdp_judge};
 use crate::bpf::traced::Loading;
 use crate::bpf::{kernel_release, sys};
 use crate::error::{Error, LoadError, chain};
@@ -54,6 +54,7 @@ impl DataplaneDriver for Dataplane {
             let both = [plan.denied.without(&<_>::default()), held.denied.without(&plan.denied)];
             self.tables.screening.cover_denied(both.concat())?;
         }
+        self.prepare_cookies(&plan)?;
         // On failure `held` stays unknown, so the next call reads what there really is.
         for run in steps.chunk_by(|one, next| is_ring(one) && is_ring(next)) {
             self.run(run)?;
@@ -122,8 +123,8 @@ impl DataplaneDriver for Dataplane {
         Box::pin(self.attach_task(link, netns).err_into())
     }
 
-    fn forward(&mut self, link: &TaskLink, server: Server) -> Result<(), DriverError> {
-        Ok(self.put_forwarder(link, server)?)
+    fn forward(&mut self, link: &TaskLink, to: ForwardTo) -> Result<(), DriverError> {
+        Ok(self.put_forwarder(link, to)?)
     }
 
     fn end_sessions(&mut self, task_id: &str) -> Result<(), DriverError> {
@@ -170,6 +171,7 @@ impl DataplaneDriver for Dataplane {
             });
         };
         let steerer = Steerer::new(self.pins.steering(), clsact_handle(&self.options));
+        let acceptor = Acceptor::new(clsact_handle(&self.options));
         DataplaneHandles {
             probe_responses: Some(self.tables.probe_responses()),
             watchdog: Some(Arc::new(watchdog)),
@@ -179,6 +181,9 @@ impl DataplaneDriver for Dataplane {
             bypass: Some(self.bypass.reader()),
             steer: Some(Arc::new(move |netns, interface, translation| {
                 Ok(steerer.attach(netns, interface, translation)?)
+            })),
+            accept_cookies: Some(Arc::new(move |netns, interface, is_on| {
+                Ok(acceptor.set(netns, interface, is_on)?)
             })),
         }
     }
@@ -291,6 +296,8 @@ impl Dataplane {
                 self.tables.screening.put_limit(*service, Some(*limit))
             }
             Step::DropLimit(service) => self.tables.screening.put_limit(*service, None),
+            Step::PutCookies(service, cookies) => self.put_cookies(*service, *cookies),
+            Step::DropCookies(service) => self.tables.cookies.put(*service, Cookies::default()),
             Step::PutBound(key, frontend) => self.tables.screening.put_bound(*key, Some(*frontend)),
             Step::DropBound(key) => self.tables.screening.put_bound(*key, None),
             Step::PutFrontend(key, frontend) => self.tables.put_frontend(*key, *frontend),

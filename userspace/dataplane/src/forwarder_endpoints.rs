@@ -1,14 +1,17 @@
 //! Forwarders: endpoints without an interface, whose packets go to an external backend.
 
-use shoal_datapath::abi::{Endpoint, FORWARDER, Forwarder, TaskKey};
+use shoal_datapath::abi::{
+    Endpoint, FORWARDER, Forwarder, HAS_ACCESS_LOG, SENDS_PROXY_HEADER, TaskKey,
+};
 use shoal_routing::TaskLink;
-use shoal_routing::driver::Server;
+use shoal_routing::driver::ForwardTo;
 use shoal_routing::keys::address_bytes;
 use shoal_routing::ring::mix;
 
 use crate::bpf::programs::Group;
 use crate::endpoints::{Ended, Endpoints, prefix};
 use crate::error::Error;
+use crate::floods::has_spliced_cookies;
 use crate::load::Dataplane;
 
 /// The same in every release.
@@ -17,16 +20,22 @@ fn digest(task_id: &str) -> u64 {
 }
 
 impl Dataplane {
-    pub(crate) fn put_forwarder(&mut self, link: &TaskLink, server: Server) -> Result<(), Error> {
+    pub(crate) fn put_forwarder(&mut self, link: &TaskLink, to: ForwardTo) -> Result<(), Error> {
+        let ForwardTo { server, sends_proxy_header, has_access_log } = to;
         self.links.lock().require(Group::External)?;
         self.tables.bindings.provide()?;
-        let mtus = self.mtus(link);
+        if sends_proxy_header || self.wanted.as_ref().is_some_and(has_spliced_cookies) {
+            self.tables.bindings.provide_splices()?;
+        }
+        if has_access_log {
+            self.meter.accounts.provide()?;
+        }
         let forwarder = Forwarder {
             server: address_bytes(server.ip),
             mac: link.mac,
             port: server.port.unwrap_or(0).to_be(),
             mtu: self.carried_mtu(link),
-            inner_mtu: mtus.ipv4_route.or(mtus.task).unwrap_or(mtus.host),
+            inner_mtu: self.mtus(link).least(),
             task: digest(&link.task_id),
             ..Forwarder::default()
         };
@@ -36,6 +45,8 @@ impl Dataplane {
             gateway: link.mac,
             vni: link.vni,
             prefix: link.address6.map(prefix).unwrap_or_default(),
+            flags: (u16::from(sends_proxy_header) * SENDS_PROXY_HEADER)
+                | (u16::from(has_access_log) * HAS_ACCESS_LOG),
             ..Endpoint::default()
         };
         let mut tables = self.endpoints.tables.lock();

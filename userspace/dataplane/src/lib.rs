@@ -16,6 +16,7 @@ mod driver;
 mod endpoints;
 mod error;
 mod floating;
+mod floods;
 mod forwarder_endpoints;
 mod host;
 pub mod inspect;

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use aya::maps::{Array, MapData, MapInfo};
 use shoal_datapath::abi::{
-    ABI_VERSION, Binding, Config, Connections, Flow, FlowKey, FlowSet, FlowShape, Forwarder,
-    SnatEntry, SnatFlow, SnatKey, TaskKey, maps,
+    ABI_VERSION, Account, Binding, Config, Connections, Flow, FlowKey, FlowSet, FlowShape,
+    Forwarder, SnatEntry, SnatFlow, SnatKey, Splice, TaskKey, maps,
 };
 use tracing::warn;
 
@@ -30,10 +30,13 @@ use crate::options::Options;
 /// them again, and a flow that has not the first port that it would get does not come back with its
 /// next packet. So they pass from release to release, and one whose entries change their meaning
 /// needs a new name.
-const FLOW_MAPS: [(&str, [usize; 2]); 13] = [
+const FLOW_MAPS: [(&str, [usize; 2]); 16] = [
     // The inner maps, which the next start puts into its own outer ones.
     ("BINDINGS_0", [size_of::<SnatKey>(), size_of::<Binding>()]),
     ("BINDING_KEYS_0", [size_of::<FlowKey>(), size_of::<SnatKey>()]),
+    ("SPLICES_0", [size_of::<FlowKey>(), size_of::<Splice>()]),
+    ("ACCOUNTS_0", [size_of::<FlowKey>(), size_of::<Account>()]),
+    ("ENDED_FLOWS_0", [size_of::<u64>(), size_of::<Account>()]),
     (maps::FORWARDERS, [size_of::<TaskKey>(), size_of::<Forwarder>()]),
     (maps::CLIENTS, [size_of::<u32>(), size_of::<u64>()]),
     (maps::CONNECTIONS, [size_of::<TaskKey>(), size_of::<Connections>()]),

@@ -20,7 +20,8 @@ mirror! {
         force_update: u64 = "ForceUpdate" always;
     }
     docker_only { runtime: String = "Runtime" => "container".into(); }
-    stored_only { attached_container, engine_networks, readiness, external_backend, volume_overlap }
+    stored_only { attached_container, engine_networks, readiness, external_backend, volume_overlap,
+        proxy_protocol }
     check check_task;
 
     /// Resource limits and reservations.

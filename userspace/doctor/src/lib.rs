@@ -11,6 +11,7 @@ mod diagnose;
 mod finding;
 pub mod firewall;
 pub mod floating;
+mod floods;
 pub mod local;
 mod network;
 mod route;

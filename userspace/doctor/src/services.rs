@@ -7,6 +7,7 @@ use shoal_api::{NodeState, Service, ServiceMode, Task, TaskState, UpdateState, f
 use shoal_docker_model::human::ago;
 
 use crate::finding::{Area, Finding, Severity};
+use crate::floods;
 use crate::snapshot::Snapshot;
 
 /// For how long a rollback is reported.
@@ -17,7 +18,7 @@ pub(crate) fn examine(state: &Snapshot, service: &Service) -> Vec<Finding> {
         return Vec::new();
     }
     let tasks = if service.mode().is_job() { job } else { replicas };
-    let checks = [update, stopped, tasks, running, connections, hidden_clients];
+    let checks = [update, stopped, tasks, running, connections, hidden_clients, floods::ongoing];
     let mut findings = Vec::from_iter(checks.iter().filter_map(|check| check(state, service)));
     findings.extend(service.servers().iter().filter_map(|it| backend(state, service, &it.address)));
     findings.extend(service.name_problems().map(|problem| {
@@ -202,7 +203,10 @@ fn backend(state: &Snapshot, service: &Service, address: &str) -> Option<Finding
         .or_else(|| (!is_served).then(|| format!("{address}: no node has checked it")))?;
     let finding =
         Area::Service.finding(severity, service.name(), format!("external backend {why}"));
-    Some(finding.fix("Check the server, and that its firewall allows the nodes."))
+    Some(finding.fix(
+        "Check the server, that its firewall allows the nodes, and that the backend has \
+         proxy=v2 only if the server expects the PROXY protocol.",
+    ))
 }
 
 fn connections(state: &Snapshot, service: &Service) -> Option<Finding> {

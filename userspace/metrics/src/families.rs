@@ -73,6 +73,17 @@ families! {
             "Time from a SYN to the client's ACK, at the task's node. Sampled under load.";
         BYTES: Counter "service_bytes" [service, direction]
             "Bytes that the tasks received and sent, as servers and as clients.";
+        BACKEND_CONNECTIONS: Counter "backend_connections" [service, backend, result]
+            "TCP connections to an external backend, by result: accepted or refused.";
+        BACKEND_RESETS: Counter "backend_resets" [service, backend, by]
+            "Connections to an external backend that the client or the server ended with a reset.";
+        BACKEND_OPEN: Gauge "backend_open_connections" [service, backend]
+            "Connections to an external backend that neither side has closed.";
+        BACKEND_BYTES: Counter "backend_bytes" [service, backend, direction]
+            "Bytes that an external backend received and sent through this node.";
+        UNLOGGED: Counter "access_log_dropped" []
+            "Flows that are missing from access logs, because they came faster than they could be \
+             sent.";
         SEGMENTS: Counter "service_segments" [service]
             "TCP segments that the tasks sent, without retransmissions.";
         RETRANSMITS: Counter "service_retransmitted_segments" [service]

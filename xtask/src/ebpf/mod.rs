@@ -22,9 +22,9 @@ use crate::shell::{cargo, free, run, target};
 
 /// Where the objects are.
 const OBJECTS: &str = "ebpf/objects";
-/// The datapath, the same programs that tell what they do, the XDP root program, the program that
-/// steers a task's connections, and what benchmarks load beside them.
-const NAMES: [&str; 5] = ["shoal", "traced", "root", "steer", "bench"];
+/// The datapath, the same programs that tell what they do, the XDP root program, the programs that
+/// steer and accept a task's connections, and what benchmarks load beside them.
+const NAMES: [&str; 6] = ["shoal", "traced", "root", "steer", "accept", "bench"];
 /// What the objects were built from, and by whom.
 const MADE_FROM: &str = "ebpf/objects/made-from";
 /// How much stack the programs take.
@@ -293,6 +293,7 @@ fn compile(root: &Path, compiler: &Compiler) -> Result<Vec<(&'static str, PathBu
     keep("shoal", "shoal")?;
     keep("root", "root")?;
     keep("steer", "steer")?;
+    keep("accept", "accept")?;
     keep("bench", "bench")?;
     let seconds = started.elapsed().as_secs_f32();
     eprintln!("ebpf: programs built by {compiler} in {seconds:.1} s");

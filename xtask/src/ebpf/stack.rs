@@ -75,7 +75,8 @@ impl Stacks {
 
     /// Fails where a program leaves less than the margin.
     pub(super) fn check(&self) -> Result<()> {
-        let is_hook = |name: &str| name.ends_with("_tc") || name.ends_with("_xdp");
+        let is_hook =
+            |name: &str| name.ends_with("_tc") || matches!(name, "ingress_xdp" | "general_xdp");
         let margin = |name| if is_hook(name) { HOOK_MARGIN } else { MARGIN };
         let short = self.0.iter().filter(|((_, name), chain)| chain.used() + margin(name) > LIMIT);
         let short: Vec<_> =

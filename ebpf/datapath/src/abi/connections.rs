@@ -44,6 +44,10 @@ impl ConnectionEvent {
     }
 }
 
+/// A further bit in a value of `LOGGED`: a forwarder's new flows get an
+/// [`Account`](super::Account).
+pub const LOGS_ENDS: u32 = 1 << 16;
+
 /// Upper bounds of the buckets of handshake times, in microseconds. One more bucket has the rest.
 pub const HANDSHAKE_BOUNDS: [u32; 11] =
     [250, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 4_000_000];

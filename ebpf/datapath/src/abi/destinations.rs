@@ -106,7 +106,7 @@ pub struct Endpoint {
     /// The first 96 bits of the task's IPv6 address on the network; the other 32 are its IPv4
     /// address. All zero where it has none.
     pub prefix: [u8; 12],
-    /// [`EGRESS`], or zero.
+    /// [`EGRESS`], [`SENDS_PROXY_HEADER`] and [`HAS_ACCESS_LOG`], or zero.
     pub flags: u16,
     /// The upper half of the task's backend number. The layout is fixed, because an upgrade takes
     /// the entries over as they are.
@@ -158,6 +158,10 @@ impl CachedEndpoint {
 
 /// Flag of an endpoint: the task may begin egress flows.
 pub const EGRESS: u16 = 1;
+/// Flag of a forwarder's endpoint: its TCP connections begin with a PROXY header.
+pub const SENDS_PROXY_HEADER: u16 = 2;
+/// Flag of a forwarder's endpoint: each of its flows has an [`Account`](super::Account).
+pub const HAS_ACCESS_LOG: u16 = 4;
 
 /// Key of `PEERS`.
 #[repr(C, align(8))]

@@ -8,6 +8,7 @@
 
 mod bypass;
 mod connections;
+mod cookies;
 mod destinations;
 mod encryption;
 mod external;
@@ -26,14 +27,14 @@ mod stages;
 mod wire;
 
 pub use self::{
-    bypass::*, connections::*, destinations::*, encryption::*, external::*, flow_sets::*, flows::*,
-    frontends::*, ipsec::*, limits::*, names::*, own_node::*, rings::*, runs::*, search::*,
-    sizes::*, stages::*, wire::*,
+    bypass::*, connections::*, cookies::*, destinations::*, encryption::*, external::*,
+    flow_sets::*, flows::*, frontends::*, ipsec::*, limits::*, names::*, own_node::*, rings::*,
+    runs::*, search::*, sizes::*, stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 60;
+pub const ABI_VERSION: u32 = 61;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -66,6 +67,9 @@ const _: () = {
     assert!(size_of::<SnatFlow>() == 32);
     assert!(size_of::<Forwarder>() == 72);
     assert!(size_of::<Binding>() == 80);
+    assert!(size_of::<Account>() == 144);
+    assert!(size_of::<Splice>() == 32);
+    assert!(size_of::<Cookies>() == 40);
     assert!(size_of::<IpsecRules>() == 1_728);
     assert!(size_of::<Rejection>() == 8);
     assert!(crate::Reason::ALL.len() <= COUNTERS_MAX as usize);

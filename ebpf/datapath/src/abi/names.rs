@@ -85,7 +85,7 @@ pub mod maps {
     pub const PROBES: &str = "PROBES";
     /// Programs by [`Stage`](crate::abi::Stage).
     pub const STAGES: &str = "STAGES";
-    /// The one program that XDP's hook calls.
+    /// The programs that XDP's hook calls.
     pub const XDP_STAGE: &str = "XDP_STAGE";
     /// See [`XDP_NICS_MAX`](crate::abi::XDP_NICS_MAX).
     pub const XDP_NICS: &str = "XDP_NICS";
@@ -140,10 +140,18 @@ pub mod maps {
     /// By forwarder, the UDP port of its server that an ICMP error has last named as unreachable,
     /// in network order. The daemon removes what it has read.
     pub const UNREACHABLE: &str = "UNREACHABLE";
+    /// See [`Account`](crate::abi::Account).
+    pub const ACCOUNTS: &str = "ACCOUNTS";
+    /// Closed accounts, by any number. The daemon removes what it has read.
+    pub const ENDED_FLOWS: &str = "ENDED_FLOWS";
+    /// See [`Splice`](crate::abi::Splice).
+    pub const SPLICES: &str = "SPLICES";
+    /// See [`Cookies`](crate::abi::Cookies).
+    pub const COOKIES: &str = "COOKIES";
     /// See [`IpsecRules`](crate::abi::IpsecRules).
     pub const IPSEC_POLICIES: &str = "IPSEC_POLICIES";
     /// All of them.
-    pub const ALL: [&str; 66] = [
+    pub const ALL: [&str; 70] = [
         FRONTENDS,
         ADDRESSES,
         ADDRESS_LINKS,
@@ -209,16 +217,26 @@ pub mod maps {
         BINDINGS,
         BINDING_KEYS,
         UNREACHABLE,
+        ACCOUNTS,
+        ENDED_FLOWS,
+        SPLICES,
+        COOKIES,
         IPSEC_POLICIES,
     ];
 }
 
-/// Names of the attached programs, and of XDP's stage. [`Stage`](super::Stage) has the others.
+/// Names of the attached programs, and of XDP's stages. [`Stage`](super::Stage) has the others.
 pub mod programs {
     /// XDP at the uplink.
     pub const INGRESS_XDP: &str = "ingress_xdp";
     /// What it calls for requests that need one of the rare steps.
     pub const GENERAL_XDP: &str = "general_xdp";
+    /// What it calls for a SYN that gets a cookie.
+    pub const COOKIE_XDP: &str = "cookie_xdp";
+    /// What it calls for a segment to a local forwarder.
+    pub const TO_SERVER_XDP: &str = "to_server_xdp";
+    /// What it calls for a segment that may be an external backend's.
+    pub const FROM_SERVER_XDP: &str = "from_server_xdp";
     /// TC ingress at the uplink.
     pub const INGRESS_TC: &str = "ingress_tc";
     /// TC ingress at the VXLAN device.

@@ -32,6 +32,11 @@ impl Slot {
     pub const SEARCH: u64 = Self::PINNED << 3;
     /// Flag of a packet's copy: the frontend has this backend in place of a ring.
     pub const SOLE: u64 = Self::PINNED << 4;
+    /// Flag: SYNs are answered with a [cookie](crate::cookie). A packet's copy keeps it only if
+    /// that packet must get one.
+    pub const COOKIES: u64 = Self::PINNED << 5;
+    /// Flag: the owner is a forwarder.
+    pub const EXTERNAL: u64 = Self::PINNED << 6;
 
     /// Each number has [`BACKEND_BITS`] bits at most.
     #[inline(always)]

@@ -1,5 +1,6 @@
 //! The programs that a hook ends in by a tail call.
 
+use super::cookies::CookieCheck;
 use super::names::programs;
 use crate::Reason;
 
@@ -49,6 +50,14 @@ macro_rules! with_stages {
             FromServer: from_server, from_server_v4, from_server_v6;
             /// A forwarder's response, in its client's IP family.
             Forwarder: forwarder, forwarder_v4, forwarder_v6;
+            /// A request of a spliced connection, from [`Stage::ToServer`] and back to it.
+            SpliceUp: splice_up, splice_up_v4, splice_up_v6;
+            /// A response of one, between [`Stage::FromServer`] and [`Stage::Forwarder`].
+            SpliceDown: splice_down, splice_down_v4, splice_down_v6;
+            /// A SYN that gets a cookie.
+            Challenge: challenge, challenge_v4, challenge_v6;
+            /// A request for a service under a SYN flood, from [`Stage::Begin`] and back to it.
+            Admit: admit, admit_v4, admit_v6;
         }
     };
 }
@@ -102,6 +111,14 @@ pub fn tail_calls() -> impl Iterator<Item = (u32, &'static str)> {
     Stage::ALL.iter().flat_map(|stage| stage.programs()).chain(hooks)
 }
 
+/// The content of `XDP_STAGE`, by index.
+pub const XDP_STAGES: [&str; 4] = [
+    programs::GENERAL_XDP,
+    programs::COOKIE_XDP,
+    programs::TO_SERVER_XDP,
+    programs::FROM_SERVER_XDP,
+];
+
 /// Where a request came through and where it goes, besides what its headers say.
 ///
 /// `HANDOVER[0]` holds it per CPU for [`Stage::Begin`]. Only programs write it, and all zero is a
@@ -127,8 +144,8 @@ pub struct Request {
     pub delivery: Delivery,
     /// Its [`INGRESS_MARKS`](super::INGRESS_MARKS).
     pub marks: u8,
-    /// Zero.
-    pub pad: u8,
+    /// Whether it has a cookie.
+    pub cookie: CookieCheck,
 }
 
 /// How a request has come by its task. This decides what happens if the task lacks its flow.

@@ -89,7 +89,9 @@ impl Events {
     pub const NONE: Self = Self(0);
     /// Of a SYN that opens a connection.
     pub const ATTEMPTED: Self = Self::of(false, Some(ConnectionEvent::Attempted));
-    /// Of the reset that refuses it.
+    /// Of a segment whose cookie opens one.
+    pub const BY_COOKIE: Self = Self::of(true, Some(ConnectionEvent::Attempted));
+    /// Of the reset that refuses a SYN.
     pub const REFUSED: Self = Self::of(false, Some(ConnectionEvent::Refused));
 
     #[inline(always)]

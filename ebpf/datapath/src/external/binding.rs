@@ -4,7 +4,7 @@
 //! takes ports from its own like. A datagram holds its port for as long as a response may be due.
 
 use crate::{
-    Side, Skb,
+    Packet, Side,
     abi::{Binding, CLOSED, FINISHED, FlowKey, Forwarder, OPEN, SnatKey},
     conntrack::{flow::is_udp, state::ending},
     external::ExternalTables,
@@ -119,13 +119,13 @@ impl Binding {
 
 /// A side that goes on after its reset did not send it.
 #[inline(always)]
-fn end_after(end: u8, flags: u8) -> u8 {
+pub(super) fn end_after(end: u8, flags: u8) -> u8 {
     if end == CLOSED && flags & ACK != 0 { ending(flags) } else { end.max(ending(flags)) }
 }
 
 /// Applies a packet of either side to its binding.
 #[inline(always)]
-pub(crate) fn track<F: Family, P: Skb, T: ExternalTables>(
+pub(crate) fn track<F: Family, P: Packet, T: ExternalTables>(
     packet: &P,
     (ip, side): (&Ip<F>, Side),
     (key, binding): (&SnatKey, &Binding),

@@ -5,6 +5,7 @@
 //! That gives them the server's address, and an address and a SNAT port of this node. Responses are
 //! translated back by [`from_server`](crate::stages::from_server), and return as the task's own.
 
+pub mod account;
 pub(crate) mod binding;
 pub(crate) mod mss;
 mod nat64;

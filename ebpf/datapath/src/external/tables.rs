@@ -2,11 +2,11 @@
 
 use crate::{
     Side,
-    abi::{Binding, Counter, FlowKey, Forwarder, SnatKey, TaskKey},
+    abi::{Account, Binding, Counter, FlowKey, Forwarder, SnatKey, TaskKey},
     nat::NatTables,
 };
 
-/// `FORWARDERS`, `UNREACHABLE`, `BINDINGS` and `BINDING_KEYS`. No entry is ever evicted.
+/// The maps of forwarders, bindings and accounts. No entry is ever evicted.
 pub trait ExternalTables: NatTables {
     /// A local forwarder.
     fn forwarder(&self, task: TaskKey) -> Option<&Forwarder>;
@@ -27,8 +27,26 @@ pub trait ExternalTables: NatTables {
     /// nothing stored, if the port or the flow is bound, or a table is full.
     fn bind(&self, key: &SnatKey, binding: &Binding) -> bool;
 
-    /// Removes a flow's key, and then its binding. Of several CPUs, only one does.
+    /// Removes a flow's key, and then its binding and its splice. Of several CPUs, only one does.
     fn unbind(&self, flow: &FlowKey);
+
+    /// Milliseconds of the monotonic clock.
+    fn uptime_ms(&self) -> u64;
+
+    /// Whether somebody watches how a forwarder's flows end, and so wants accounts for a while.
+    fn logs_ends(&self, task: TaskKey) -> bool;
+
+    /// Adds an account of zeros; false if the flow has one, or the table is full.
+    fn open_account(&self, flow: &FlowKey) -> bool;
+
+    /// Changes an account in place; `None` if the flow has none.
+    fn edit_account<R>(&self, flow: &FlowKey, edit: impl FnOnce(&mut Account) -> R) -> Option<R>;
+
+    /// Moves a flow's account, if it has one, to `ENDED_FLOWS`; false if that is full.
+    fn close_account(&self, flow: &FlowKey) -> bool;
+
+    /// [`add`](super::account::add) in these tables: the kernel has it as a function of its own.
+    fn add_to_account(&self, flow: &FlowKey, side: Side, flags: u8, bytes: u32) -> bool;
 
     /// [`find_binding_port`](super::find_binding_port) in these tables: the kernel has it as a
     /// function of its own.

@@ -1,7 +1,7 @@
 //! Rewrites both ends of a packet between a forwarder and its server.
 
 use crate::{
-    Reason, Rewritable, Side, Skb,
+    Packet, Reason, Rewritable, Side, Skb,
     abi::Address,
     external::{mss, nat64},
     nat::rewrite::rewrite,
@@ -9,7 +9,7 @@ use crate::{
     wire::bytes::{put, take},
     wire::checksum,
     wire::ip::{Coverage, Edit, Family, Ip, V4, V6, is_mapped, tcp_flags},
-    wire::layout::{IP, icmp, ipv4, ipv6},
+    wire::layout::{IP, icmp, ipv4, ipv6, tcp},
     wire::protocol::SYN,
 };
 
@@ -43,6 +43,27 @@ pub(crate) fn translate<F: Family, P: Rewritable>(
     if is_written { Ok(()) } else { Err(Reason::TaskRefused) }
 }
 
+/// The same in XDP, where every checksum is complete, for a segment that keeps its IP family.
+#[inline(always)]
+pub(crate) fn translate_in_xdp<F: Family, P: Packet>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    ([source, destination], ports): ([&Address; 2], u32),
+) -> Option<()> {
+    let source = Edit::<F> { side: Side::Task, address: [ip.source, F::narrow(source)], ports };
+    let address = [ip.destination, F::narrow(destination)];
+    let destination = Edit::<F> { side: Side::Client, address, ports };
+    let of = |edit: &Edit<F>| u64::from(F::difference(edit.address[0], edit.address[1]));
+    let of_ports = u64::from(checksum::difference(ip.ports().to_be(), ports.to_be()));
+    let difference = checksum::wrap(of(&source) + of(&destination) + of_ports);
+    let sum = packet.bytes_mut(F::TRANSPORT + tcp::CHECKSUM)?;
+    *sum = checksum::grow(u16::from_ne_bytes(*sum), difference).to_ne_bytes();
+    let is_written = F::write_address(packet, &source)
+        && F::write_address(packet, &destination)
+        && F::write_ports(packet, ports);
+    is_written.then_some(())
+}
+
 /// If the translated packet would exceed this MTU, the size that its sender must keep to; else 0.
 #[inline(always)]
 pub(crate) fn exceeded_mtu<F: Family, P: Skb>(
@@ -72,12 +93,20 @@ fn disguise_router<F: Family, P: Rewritable>(packet: &mut P, ip: &Ip<F>) -> Opti
 /// Decrements the TTL; `None` if it expires.
 #[inline(always)]
 pub(crate) fn count_hop<F: Family, P: Skb>(packet: &mut P) -> Option<()> {
+    decrement_hop_limit::<F, _>(packet)?;
+    if F::IS_IPV6 {
+        packet.add_to_packet_sum(checksum::difference(1_u32.to_be(), 0));
+    }
+    Some(())
+}
+
+/// The same where the kernel holds no sum over the packet.
+#[inline(always)]
+pub(crate) fn decrement_hop_limit<F: Family, P: Packet>(packet: &mut P) -> Option<()> {
     let header = packet.bytes_mut::<{ ipv4::LEN }>(IP)?;
     let at = if F::IS_IPV6 { ipv6::HOP_LIMIT } else { ipv4::TTL };
     header[at] = header[at].checked_sub(1).filter(|left| *left != 0)?;
-    if F::IS_IPV6 {
-        packet.add_to_packet_sum(checksum::difference(1_u32.to_be(), 0));
-    } else {
+    if !F::IS_IPV6 {
         let sum = checksum::replace(u16::from_be_bytes(take(header, ipv4::CHECKSUM)), 1 << 8, 0);
         put(header, ipv4::CHECKSUM, sum.to_be_bytes());
     }

@@ -14,9 +14,9 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, DIRECT_RETURN, Delivery, EGRESS, Endpoint, Flow, FlowKey,
-        INGRESS_MARKS, NODE_LOCAL, PROVISIONAL, Request, Slot, Stage, VIA_INGRESS, VNI_INGRESS,
-        VNI_RETURN,
+        Caller, Config, CookieCheck, Counter, DIRECT_RETURN, Delivery, EGRESS, Endpoint, Flow,
+        FlowKey, INGRESS_MARKS, NODE_LOCAL, PROVISIONAL, Request, Slot, Stage, UNCONFIRMED,
+        VIA_INGRESS, VNI_INGRESS, VNI_RETURN,
     },
     conntrack::flow::is_same,
     conntrack::state::{Kind, Segment, stamp},
@@ -66,7 +66,7 @@ pub(crate) fn forward_request<F: Family, P: Skb, T: Tables>(
             caller,
             delivery: if slot.has(Slot::SOLE) { Delivery::Sole } else { source.delivery() },
             marks,
-            pad: 0,
+            cookie: CookieCheck::Pending,
         };
         return deliver_request(packet, ip, &request, config, tables, add);
     }
@@ -157,7 +157,12 @@ fn track_request<F: Family, P: Skb, T: Tables>(
                 || request.is_misdirected(endpoint, tables)
         }
         // After a connection's end, its port's segments may be those of another task.
-        false => !is_known || flow.state().has_ended() && !flow.state().awaits_last(),
+        // A repeated SYN may have got a cookie, although the first has reached the task.
+        false => {
+            !is_known
+                || flow.state().has_ended() && !flow.state().awaits_last()
+                || flow.state().has(UNCONFIRMED) && tables.cookies(request.service).is_some()
+        }
     };
     if needs_search {
         return false;

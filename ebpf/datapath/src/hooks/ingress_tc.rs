@@ -6,7 +6,7 @@
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
-    abi::{Caller, Counter, Stage},
+    abi::{Caller, Counter, Slot, Stage},
     handover::{conclude, leave_to, or_drop, reject, weight},
     hooks::fast_path::forward_request,
     lb::floating,
@@ -79,6 +79,7 @@ pub(crate) fn by_port<F: Family, P: Skb, T: Tables>(
     match choose(ip, Origin::Network, packet, || is_response(ip, tables), tables) {
         // No wire leads to the loopback's address, which serves the host's own clients.
         Ok(_) if F::is_host_local(ip.destination) => (Verdict::PASS, Reason::TcForeign),
+        Ok(choice) if choice.slot.has(Slot::COOKIES) => leave_to(Stage::Challenge),
         Ok(choice) => or_drop(forward_request(packet, ip, (&choice, Caller::Uplink), tables, add)),
         Err(Miss::Foreign) if may_be_tagged(ip, tables) => leave_to(Stage::Untag),
         Err(Miss::Foreign) if probe::may_be(packet, ip, tables) => leave_to(Stage::Answer),

@@ -1,18 +1,22 @@
 //! XDP at the uplink: a client's packet for a task on another node [leaves at
 //! once](crate::hooks::request_xdp), and so does the task's [response](crate::hooks::reply_xdp).
 //!
-//! There are two programs. The first is short: it handles what needs none of the rare steps of
+//! There are two main programs. The first is short: it handles what needs none of the rare steps of
 //! [`choose`], and passes what is not ours. It leaves the other requests to the second by a tail
 //! call, before it has changed or counted anything. Only the second decides on
 //! [tags](crate::hooks::tag_xdp), and the first [repeats](crate::hooks::run_xdp) its decision for
 //! the large segments that follow.
+//!
+//! Both leave SYNs that get a [cookie](crate::hooks::cookie_xdp), and the segments of
+//! [external backends](crate::hooks::external_xdp), to further programs.
 //!
 //! TC decides on whatever they pass: packets for local tasks (after GRO, which XDP comes before),
 //! fragments, options, and packets that are too big for the path.
 
 use crate::{
     Reason, Tables, Verdict,
-    abi::{Config, Run, Target},
+    abi::{Config, Run, Slot, Target},
+    hooks::external_xdp::leave_to_forwarder,
     hooks::reply_xdp::{return_reply, return_tagged},
     hooks::request_xdp::{next_node, untagged},
     hooks::run_xdp::follow,
@@ -93,6 +97,9 @@ fn plain_request<F: Family, const IS_LARGE_TCP: bool, P: Frame, T: Tables>(
             tables.count_constant(Reason::BypassReturned, None, weight(packet));
             return Some(Verdict::TRANSMIT);
         }
+        if protocol == Protocol::Tcp && may_be_response(ip, tables) {
+            return Some(Verdict::FROM_SERVER_XDP);
+        }
         if IS_LARGE_TCP {
             runs::begin::<F, _, _>(packet, Run::FOREIGN, tables);
         }
@@ -103,8 +110,14 @@ fn plain_request<F: Family, const IS_LARGE_TCP: bool, P: Frame, T: Tables>(
     }
     let config = tables.config()?;
     let choice = choose_plain(ip, frontend, config, packet, tables)?;
+    if choice.slot.has(Slot::COOKIES) {
+        return Some(Verdict::COOKIE_XDP);
+    }
     let node = match next_node(packet, choice.backend.node, config, tables) {
         Ok(node) => node,
+        Err(Reason::XdpLocal) if is_for_forwarder(ip, &choice) => {
+            return Some(leave_to_forwarder(&choice, tables));
+        }
         Err(Reason::XdpLocal) => {
             if IS_LARGE_TCP {
                 runs::begin::<F, _, _>(packet, Run::LOCAL, tables);
@@ -135,7 +148,13 @@ fn request<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdic
     let (verdict, reason) = match chosen {
         // No wire leads to the loopback's address, which serves the host's own clients.
         Ok(_) if F::is_host_local(ip.destination) => (Verdict::PASS, Reason::XdpForeign),
+        Ok(choice) if choice.slot.has(Slot::COOKIES) => return Verdict::COOKIE_XDP,
         Ok(choice) => match tables.config() {
+            Some(config)
+                if choice.backend.node == config.node && is_for_forwarder(&ip, &choice) =>
+            {
+                return leave_to_forwarder(&choice, tables);
+            }
             Some(config) => match send(packet, &ip, &choice, config, tables) {
                 Ok(()) => return Verdict::TRANSMIT,
                 Err(Reason::XdpRefused) => (Verdict::DROP, Reason::XdpRefused),
@@ -155,6 +174,11 @@ fn request<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Verdic
     };
     tables.count(reason, weight(packet));
     verdict
+}
+
+#[inline(always)]
+fn is_for_forwarder<F: Family>(ip: &Ip<F>, choice: &Choice<'_>) -> bool {
+    choice.slot.has(Slot::EXTERNAL) && ip.protocol == Protocol::Tcp
 }
 
 /// Sends and counts a request whose task is chosen.

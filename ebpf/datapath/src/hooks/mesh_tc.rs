@@ -8,8 +8,9 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, Counter, Endpoint, HAS_BOUND, MAY_BE_ELSEWHERE, Mac, RELAYED, Request,
-        Stage, TAG_OFFER, VNI_INGRESS, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RELAY, VNI_RETURN,
+        Caller, Config, CookieCheck, Counter, Endpoint, HAS_BOUND, MAY_BE_ELSEWHERE, Mac, RELAYED,
+        Request, Stage, TAG_OFFER, VNI_INGRESS, VNI_OVERLAY_MAX, VNI_OVERLAY_MIN, VNI_RELAY,
+        VNI_RETURN,
     },
     handover::{Decision, conclude, leave_to, or_drop, weight},
     hooks::fast_path::{deliver_request, send_response},
@@ -160,7 +161,7 @@ pub(crate) fn request_to_task<F: Family, P: Skb, T: Tables>(
         caller: Caller::Mesh,
         delivery,
         marks,
-        pad: 0,
+        cookie: CookieCheck::Pending,
     };
     deliver_request(packet, ip, &request, config, tables, add)
 }

@@ -3,7 +3,9 @@
 //! They decide on [plain](crate::wire::ip::Ip::is_plain) TCP and UDP packets that need no search,
 //! and leave all others to a [stage](crate::stages). `fast_path.rs` has the way of a known flow.
 
+pub(crate) mod cookie_xdp;
 pub(crate) mod decrypted_tc;
+pub(crate) mod external_xdp;
 pub(crate) mod fast_path;
 pub(crate) mod host_tc;
 pub(crate) mod ingress_tc;

@@ -10,7 +10,10 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Caller, Config, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Peer, Request, Stage},
+    abi::{
+        Caller, Config, CookieCheck, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Peer, Request,
+        Stage,
+    },
     conntrack::{former_task, hairpin, track},
     handover::{Decision, conclude, discard, leave_to, weight},
     hooks::fast_path::deliver_request,
@@ -207,7 +210,7 @@ fn ask<F: Family, P: Skb, T: Tables>(
         caller: Caller::Overlay,
         delivery: source.delivery(),
         marks: 0,
-        pad: 0,
+        cookie: CookieCheck::Pending,
     };
     if is_own_slot {
         tables.hand_over(&request);

@@ -129,8 +129,20 @@ fn to_client<F: Family, P: Frame, T: Tables>(
 ) -> Option<Macs> {
     // A reply leaves only with an address of this node as its source.
     (config.flags_of(source).is_some() || tables.serves(source)).then_some(())?;
+    way_back::<F, _, _>((packet, interface), [source, client], is_syn_ack, config, tables)
+}
+
+/// The MACs with which a packet of this node leaves by the interface that this one came in by.
+#[inline(always)]
+pub(crate) fn way_back<F: Family, P: Frame, T: Tables>(
+    (packet, interface): (&P, u32),
+    ends: [&Address; 2],
+    is_syn_ack: bool,
+    config: &Config,
+    tables: &T,
+) -> Option<Macs> {
     let now = tables.milliseconds();
-    let route = Route::of::<F, _>([source, client], interface, (config, now), tables);
+    let route = Route::of::<F, _>(ends, interface, (config, now), tables);
     let look_up = || packet.next_hop(config.vxlan, &route.query::<F>());
     tables.with_next_hop(
         route.index(),

@@ -7,8 +7,8 @@
 
 use crate::{
     abi::{
-        ANYCAST, ARRIVED, Address, BY_CLIENT_ADDRESS, Backend, Config, Frontend, HAS_LOCAL_RING,
-        LEFT_TO_HOST, NODE_LOCAL, PREVIOUS_OWNERS, PRIVATE, SERVES, Slot, ring_key,
+        ANYCAST, ARRIVED, Address, BY_CLIENT_ADDRESS, Backend, Config, Frontend, HAS_BOUND,
+        HAS_LOCAL_RING, LEFT_TO_HOST, NODE_LOCAL, PREVIOUS_OWNERS, PRIVATE, SERVES, Slot, ring_key,
     },
     hash,
     lb::screening::{Arrival, Miss, Origin, SCREENED},
@@ -24,7 +24,7 @@ use crate::{
 const QUIC_SHORT_HEADER: u8 = 0b01;
 
 /// The flags of a slot for which [`steer`] has work.
-const STEERED: u64 = Slot::PINNED | Slot::MOVED;
+const STEERED: u64 = Slot::PINNED | Slot::MOVED | Slot::COOKIES;
 
 /// What only some choices need to know of a packet.
 pub trait Details {
@@ -161,9 +161,7 @@ pub(crate) fn choose_plain<'t, F: Family, T: LbTables>(
         core::hint::cold_path();
         // Slots count as moved for minutes after each update, and TCP needs no pin for that.
         (ip.protocol == Protocol::Tcp && !slot.has(Slot::PINNED)).then_some(())?;
-        if details.opens(ip) {
-            slot = for_syn(slot);
-        }
+        slot = if details.opens(ip) { for_syn(slot) } else { slot.without(Slot::COOKIES) };
     }
     let backend = usable_backend::<F, _>(slot, tables)?;
     Some(Choice { service, target_port, hash, ring, slot, backend, marks: 0 })
@@ -194,8 +192,8 @@ pub(crate) fn ring_and_hash<F: Family>(
     (ring, hash::hash(&F::wide(ip.source), port, service))
 }
 
-/// Applies a flow's pin to its slot, and marks a SYN's if it has moved. One test of the flags
-/// spares most packets both.
+/// Applies a flow's pin to its slot, marks a SYN's if it has moved, and decides on a cookie. One
+/// test of the flags spares most packets all that.
 #[inline(always)]
 pub(crate) fn steer<F: Family, T: LbTables>(
     slot: Slot,
@@ -210,11 +208,11 @@ pub(crate) fn steer<F: Family, T: LbTables>(
     core::hint::cold_path();
     let (slot, packet) = match ip.protocol {
         Protocol::Tcp if is_new() => (for_syn(slot), Steered::Syn),
-        Protocol::Tcp => (slot, Steered::Segment),
-        Protocol::Udp if ip.is_plain => (slot, Steered::Datagram),
-        Protocol::Udp => (slot, Steered::Fragment),
+        Protocol::Tcp => (slot.without(Slot::COOKIES), Steered::Segment),
+        Protocol::Udp if ip.is_plain => (slot.without(Slot::COOKIES), Steered::Datagram),
+        Protocol::Udp => (slot.without(Slot::COOKIES), Steered::Fragment),
     };
-    if ip.protocol == Protocol::Tcp && !slot.has(Slot::PINNED) {
+    if ip.protocol == Protocol::Tcp && !slot.has(Slot::PINNED | Slot::COOKIES) {
         return slot;
     }
     tables.steer(slot, (pin_key(ip, service), service), packet)
@@ -290,6 +288,17 @@ pub(crate) fn is_for_frontend<F: Family, P: Packet, T: LbTables>(packet: &P, tab
     tables.frontend(index).is_some_and(|frontend| {
         served_at(frontend, &address, tables).is_some()
             && tables.frontend_on(*frontend, index, &address).service != 0
+    })
+}
+
+/// The service of a packet that [`choose`] has found a backend for.
+#[inline(always)]
+pub(crate) fn service_of<F: Family, T: LbTables>(ip: &Ip<F>, tables: &T) -> Option<u16> {
+    let index = frontend_index(ip.protocol, ip.destination_port);
+    let port = *tables.frontend(index)?;
+    Some(match port.flags & HAS_BOUND {
+        0 => port.service,
+        _ => tables.frontend_on(port, index, &F::wide(ip.destination)).service,
     })
 }
 

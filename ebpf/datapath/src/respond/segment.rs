@@ -6,7 +6,7 @@ use crate::{
     wire::checksum,
     wire::ip::{Family, Ip, V4, V6},
     wire::layout::{IP, eth, ipv4, ipv6, tcp},
-    wire::packet::Packet,
+    wire::packet::{Frame, Packet},
     wire::protocol::{Protocol, TCP, both_ports},
 };
 
@@ -15,7 +15,7 @@ pub(crate) const HEADER: u32 = 20;
 /// Hops that a segment may go.
 const HOPS: u32 = 64;
 /// The receive window. Nothing is kept, so it never shrinks.
-const WINDOW: u32 = 0xffff;
+pub(crate) const WINDOW: u16 = 0xffff;
 /// Where data begins in a frame with IPv4, and with IPv6.
 const DATA: [usize; 2] = [V4::TRANSPORT + tcp::LEN, V6::TRANSPORT + tcp::LEN];
 
@@ -27,7 +27,16 @@ pub(crate) struct Header {
     pub flags: u8,
 }
 
-/// Constant data of a segment.
+/// The rest of a header that has options.
+#[derive(Clone, Copy)]
+pub(crate) struct Shape {
+    pub window: u16,
+    /// So many of the first bytes of its [`Data`] are options.
+    pub options: u32,
+}
+
+/// What follows the first 20 bytes of a segment.
+#[repr(C)]
 pub(crate) struct Data<const BYTES: usize> {
     bytes: [u8; BYTES],
     /// Of its 16-bit words.
@@ -47,6 +56,24 @@ impl<const BYTES: usize> Data<BYTES> {
         }
         Self { bytes, sum }
     }
+
+    /// These words in network order, and zeros behind them.
+    #[inline(always)]
+    pub(crate) fn of_words<const N: usize>(words: [u32; N]) -> Self {
+        let mut data = Self { bytes: [0; BYTES], sum: 0 };
+        let word = |at: usize| words.get(at).copied().unwrap_or(0);
+        // In aligned pairs. The compiler would join any two constant words, and the verifier
+        // refuses a misaligned store to the stack.
+        let (pairs, last) = data.bytes.as_chunks_mut::<8>();
+        for (at, pair) in pairs.iter_mut().enumerate() {
+            *pair = (u64::from(word(2 * at)) << 32 | u64::from(word(2 * at + 1))).to_be_bytes();
+        }
+        if let Some(last) = last.first_chunk_mut() {
+            *last = word(BYTES / 8 * 2).to_be_bytes();
+        }
+        data.sum = words.iter().copied().map(u64::from).sum();
+        data
+    }
 }
 
 /// A segment's header and its length in bytes; 0 where the packet is too short.
@@ -54,6 +81,12 @@ impl<const BYTES: usize> Data<BYTES> {
 pub(crate) fn read<F: Family, P: Packet>(packet: &P) -> (Header, u32) {
     let header = packet.bytes(F::TRANSPORT).map_or_else(Header::default, header_of);
     (header, F::tcp_header(packet))
+}
+
+/// A segment's window, unscaled.
+#[inline(always)]
+pub(crate) fn window<F: Family, P: Packet>(packet: &P) -> u16 {
+    packet.bytes(F::TRANSPORT + tcp::WINDOW).map_or(0, |it| u16::from_be_bytes(*it))
 }
 
 #[inline(always)]
@@ -68,30 +101,83 @@ fn header_of(bytes: &[u8; tcp::LEN]) -> Header {
 
 /// Replaces a segment by one to its sender, but for the MACs; false when the kernel refuses.
 #[inline(always)]
-#[expect(clippy::cast_possible_truncation, reason = "the data is a short constant")]
 pub(crate) fn reply<F: Family, P: Skb, const BYTES: usize>(
     packet: &mut P,
     ip: &Ip<F>,
     header: Header,
     data: &Data<BYTES>,
 ) -> bool {
-    let length = HEADER + BYTES as u32;
-    let words = [
-        both_ports(ip.destination_port, ip.source_port),
-        header.sequence,
-        header.acknowledged,
-        (HEADER / 4) << 28 | u32::from(header.flags) << 16 | WINDOW,
-    ];
-    let sum = words.iter().fold(data.sum, |sum, word| sum + u64::from(*word));
-    let of = |address| u64::from(F::difference(F::Bits::default(), address));
-    let pseudo = of(ip.source) + of(ip.destination) + u64::from((u32::from(TCP) + length).to_be());
+    reply_with(packet, ip, (header, Shape { window: WINDOW, options: 0 }), data)
+}
+
+/// The same with a window and options.
+#[inline(always)]
+pub(crate) fn reply_with<F: Family, P: Skb, const BYTES: usize>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    header: (Header, Shape),
+    data: &Data<BYTES>,
+) -> bool {
+    let Parts { length, words, sum, pseudo } = Parts::of(ip, header, data);
     packet.resize(eth::BYTES + F::HEADER + length)
         && write_headers(packet, ip, length, words)
         && (BYTES == 0 || packet.store(eth::BYTES + F::HEADER + HEADER, &data.bytes))
         // From zero, and in two steps: where the NIC is to finish the checksum, the kernel takes
         // only the pseudo header's sum. A program cannot ask whether that is so.
-        && packet.replace_address_sum::<F>(Protocol::Tcp, checksum::wrap(pseudo))
-        && packet.replace_port_sum::<F>(Protocol::Tcp, 0, checksum::wrap(sum))
+        && packet.replace_address_sum::<F>(Protocol::Tcp, pseudo)
+        && packet.replace_port_sum::<F>(Protocol::Tcp, 0, sum)
+}
+
+/// The same in XDP, where every checksum is complete.
+#[inline(always)]
+pub(crate) fn reply_in_xdp<F: Family, P: Frame, const BYTES: usize>(
+    packet: &mut P,
+    ip: &Ip<F>,
+    header: (Header, Shape),
+    data: &Data<BYTES>,
+) -> Option<()> {
+    let Parts { length, words, sum, pseudo } = Parts::of(ip, header, data);
+    packet.set_length(eth::BYTES + F::HEADER + length).then_some(())?;
+    write_headers(packet, ip, length, words).then_some(())?;
+    *packet.bytes_mut(F::TRANSPORT + tcp::LEN)? = data.bytes;
+    let all = checksum::wrap(u64::from(pseudo) + u64::from(sum.to_be()));
+    *packet.bytes_mut(F::TRANSPORT + tcp::CHECKSUM)? = (!checksum::fold(all)).to_ne_bytes();
+    Some(())
+}
+
+/// A reply's TCP header and its sums.
+struct Parts {
+    /// Bytes of the segment.
+    length: u32,
+    /// The header up to its checksum.
+    words: [u32; 4],
+    /// Of the segment's words, in network order.
+    sum: u32,
+    /// Of the pseudo header, as it lies in memory.
+    pseudo: u32,
+}
+
+impl Parts {
+    #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "the data is short")]
+    fn of<F: Family, const BYTES: usize>(
+        ip: &Ip<F>,
+        (header, Shape { window, options }): (Header, Shape),
+        data: &Data<BYTES>,
+    ) -> Self {
+        let length = HEADER + BYTES as u32;
+        let words = [
+            both_ports(ip.destination_port, ip.source_port),
+            header.sequence,
+            header.acknowledged,
+            ((HEADER + options) / 4) << 28 | u32::from(header.flags) << 16 | u32::from(window),
+        ];
+        let sum = words.iter().fold(data.sum, |sum, word| sum + u64::from(*word));
+        let of = |address| u64::from(F::difference(F::Bits::default(), address));
+        let rest = u64::from((u32::from(TCP) + length).to_be());
+        let pseudo = checksum::wrap(of(ip.source) + of(ip.destination) + rest);
+        Self { length, words, sum: checksum::wrap(sum), pseudo }
+    }
 }
 
 /// Writes IP's and TCP's header, the latter with a checksum of zero.

@@ -3,14 +3,16 @@
 
 use crate::{
     Reason, Skb,
-    abi::{Caller, ENDPOINTS_MAX, Flow, FlowKey, Message, MessageKind, Request, Stage},
+    abi::{
+        Caller, CookieCheck, ENDPOINTS_MAX, Flow, FlowKey, Message, MessageKind, Request, Stage,
+    },
     conntrack::flow::is_udp,
     conntrack::track::{kind_of, new_flow},
     handover::{Decision, leave_to},
     nat::headers::read,
     search::pins::Note,
     search::relay::{deliver_finally, send_message},
-    search::tables::SearchTables,
+    search::tables::{SearchTables, Sought},
     tunnel::source_check::arrival,
     wire::bytes::mac_words,
     wire::ip::{Family, V4, V6, is_mapped},
@@ -35,7 +37,12 @@ pub(crate) fn decide<F: Family, P: Skb, T: SearchTables>(packet: &mut P, tables:
     if message.kind == MessageKind::Query {
         let segment = request.segment(packet, &ip, tables);
         let flow = new_flow(&ip, kind_of(ip.protocol), segment);
-        let response = scan(&mut key, (&flow, begins(segment.flags)), request, tables);
+        let sought = match () {
+            () if begins(segment.flags) => Sought::Client,
+            () if is_udp(&key) || request.cookie == CookieCheck::Passed => Sought::Either,
+            () => Sought::Flow,
+        };
+        let response = scan(&mut key, (&flow, sought), request, tables);
         tables.leave_message(&response.ok_or(Reason::NotReady)?);
     } else if is_udp(&key)
         && let Some(task) = tables.endpoint_on(request.vni, request.mac()).and_then(F::address_of)
@@ -71,7 +78,7 @@ pub(crate) fn decide<F: Family, P: Skb, T: SearchTables>(packet: &mut P, tables:
 #[inline(always)]
 fn scan<T: SearchTables>(
     key: &mut FlowKey,
-    (flow, is_syn): (&Flow, bool),
+    (flow, sought): (&Flow, Sought),
     request: &Request,
     tables: &T,
 ) -> Option<Message> {
@@ -80,7 +87,7 @@ fn scan<T: SearchTables>(
     let mut number = if query.cursor == 0 { first } else { query.cursor };
     let (mut kind, mut flags) = (MessageKind::Query, 0);
     for _ in 0..TASKS_PER_RUN {
-        let next = tables.query_task(key, (flow, is_syn), (request.service, number));
+        let next = tables.query_task(key, (flow, sought), (request.service, number));
         if next == FOUND {
             let kind = MessageKind::Found;
             return Some(Message { task: number, cursor: 0, kind, ..*tables.message()? });
@@ -118,7 +125,7 @@ fn first_local<T: SearchTables>(named: u32, (service, node): (u16, u16), tables:
 #[inline(always)] // the body of a global function
 pub fn query_task<T: SearchTables>(
     key: &mut FlowKey,
-    (flow, is_syn): (&Flow, bool),
+    (flow, sought): (&Flow, Sought),
     (service, number): (u16, u32),
     tables: &T,
 ) -> u32 {
@@ -131,7 +138,7 @@ pub fn query_task<T: SearchTables>(
     };
     let Some(address) = address else { return backend.links.next_local };
     key.task = address;
-    if !is_syn {
+    if sought != Sought::Client {
         let found = tables.find_client_port(key, flow, false);
         if found.is_alive() {
             return FOUND;
@@ -140,7 +147,7 @@ pub fn query_task<T: SearchTables>(
             tables.leave_message(&Message { task: number, ..*query });
         }
     }
-    let has_it = (is_syn || is_udp(key))
+    let has_it = sought != Sought::Flow
         && backend.keeps_clients()
         && tables.visit(key, backend.affinity, false);
     if has_it { FOUND } else { backend.links.next_local }

@@ -112,7 +112,7 @@ pub(crate) fn without_task<P: Skb, T: SearchTables>(
 
 /// Whether a ring has selected the task, and this node knows the tasks that a search would query.
 #[inline(always)]
-fn may_search<T: SearchTables>(request: &Request, tables: &T) -> bool {
+pub(crate) fn may_search<T: SearchTables>(request: &Request, tables: &T) -> bool {
     matches!(request.delivery, Delivery::Selected | Delivery::MayHaveMoved | Delivery::Renewal)
         && tables.links_of(request.service).is_some()
 }

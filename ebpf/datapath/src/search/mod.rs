@@ -27,4 +27,4 @@ mod relay;
 mod tables;
 pub mod unanswered;
 
-pub use tables::SearchTables;
+pub use tables::{SearchTables, Sought};

@@ -183,6 +183,13 @@ pub fn steer<T: PinTables + BudgetTables + LbTables>(
     (key, service): (u64, u16),
     packet: Steered,
 ) -> Slot {
+    if slot.has(Slot::COOKIES)
+        && tables.config().is_some_and(|it| it.may_send_cookies(tables.now()))
+    {
+        // A pin of an earlier connection is corrected by the first segment that misses its task.
+        return slot;
+    }
+    let slot = slot.without(Slot::COOKIES);
     let is_udp = matches!(packet, Steered::Datagram | Steered::Fragment);
     let (index, entry) = find(tables, key);
     if entry.0 == 0 {

@@ -2,7 +2,9 @@
 
 use crate::{
     Reason, Skb, Verdict,
-    abi::{Backend, Delivery, ENCRYPTED_MAX, Request, SENDS_ENCRYPTED, Stage, VNI_RELAY},
+    abi::{
+        Backend, CookieCheck, Delivery, ENCRYPTED_MAX, Request, SENDS_ENCRYPTED, Stage, VNI_RELAY,
+    },
     handover::{Decision, leave_to, reject},
     search::tables::SearchTables,
     tunnel::encap::{by_device, divert},
@@ -60,7 +62,8 @@ pub(crate) fn deliver_finally<P: Skb, T: SearchTables>(
     let task @ (mac_start, mac_end) = mac_words(&backend.mac);
     if tables.config().is_some_and(|config| config.node == backend.node) {
         let delivery = if is_incomplete { Delivery::SearchedPartly } else { Delivery::Searched };
-        tables.hand_over(&Request { mac_start, mac_end, delivery, ..*request });
+        let cookie = CookieCheck::Pending;
+        tables.hand_over(&Request { mac_start, mac_end, delivery, cookie, ..*request });
         return Ok(leave_to(Stage::Begin));
     }
     let source = InnerSource {

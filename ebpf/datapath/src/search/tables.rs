@@ -31,8 +31,20 @@ pub trait SearchTables: NatTables + TunnelTables + BudgetTables + UnansweredTabl
     fn note(&self, key: &FlowKey, note: Note);
 
     /// Calls [`query_task`](crate::search::backend::query_task).
-    fn query_task(&self, key: &mut FlowKey, flow: (&Flow, bool), task: (u16, u32)) -> u32;
+    fn query_task(&self, key: &mut FlowKey, flow: (&Flow, Sought), task: (u16, u32)) -> u32;
 
     /// Sets [`Slot::PINNED`](crate::abi::Slot::PINNED) in the slot that a hash selects.
     fn mark_pinned(&self, ring: u32, hash: u32);
+}
+
+/// What a query looks for.
+#[repr(u32)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sought {
+    /// The packet's connection.
+    Flow,
+    /// A task that keeps its client.
+    Client,
+    /// Either, because the packet may open its flow: a datagram, or a segment with a cookie.
+    Either,
 }

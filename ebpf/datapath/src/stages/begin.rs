@@ -5,7 +5,7 @@
 
 use crate::{
     Action, Reason, Skb, Tables, Verdict,
-    abi::{Caller, Counter, Request},
+    abi::{Caller, CookieCheck, Counter, Request, Stage},
     handover::{conclude, or_drop, weight},
     nat::headers::read,
     stages::deliver::deliver,
@@ -20,6 +20,9 @@ pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict 
         tables.count(Reason::NotReady, Counter { packets: 1, bytes: packet.length().into() });
         return Verdict::DROP;
     };
+    if request.cookie == CookieCheck::Pending && tables.cookies(request.service).is_some() {
+        return Verdict::stage(Stage::Admit);
+    }
     let add = weight(packet);
     let sent = decide::<F, _, _>(packet, request, tables, add);
     conclude(finish(packet, sent, tables, add), tables, add)

@@ -3,13 +3,17 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{Address, Binding, CLOSED, Config, OPEN, SnatEntry, SnatKey, Stage},
+    abi::{
+        Address, Binding, CLOSED, Config, FlowKey, HAS_ACCESS_LOG, OPEN, SENDS_PROXY_HEADER,
+        SnatEntry, SnatKey, Stage, TaskKey,
+    },
     conntrack::flow::is_udp,
-    external::{binding, port},
+    external::{account, binding, port},
     handover::{Decision, conclude, discard, leave_to, weight},
     nat::snat::uplink_of,
     stages::to_server::read_request,
     wire::ip::{Coverage, Family, V4, V6, is_mapped, tcp_flags},
+    wire::packet::macs_in_words,
     wire::protocol::{RST, UDP, begins},
 };
 
@@ -39,6 +43,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
         after_abort(key, flags, tables)?;
     }
     routed.ok_or(Reason::ExternalNoRoute)?;
+    new.extensions = extensions(packet, &new.flow, tables);
     if let Some((key, known)) = found {
         // A server knows a connection by its address, whatever the routes say now.
         let keeps = !is_udp(&new.flow) && !begins(flags) && tables.is_own(&known.source);
@@ -50,6 +55,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
                     it.source = new.source;
                 }
                 (it.uplink, it.mtu, it.routed) = (new.uplink, new.mtu, new.routed);
+                it.extensions = it.extensions & Binding::SPLICED | new.extensions;
             },
         );
         return Ok(leave_to(Stage::ToServer));
@@ -67,9 +73,22 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     }
     // An earlier forwarder of this address may have left one.
     tables.unbind(&new.flow);
+    // The account of an evicted binding has that one's port.
+    account::close(&new.flow, tables);
     port::bind(&mut key, &new, tables)
         .then_some(leave_to(Stage::ToServer))
         .ok_or(Reason::ExternalNoPort)
+}
+
+/// The extensions that a flow needs now.
+#[inline(always)]
+fn extensions<P: Skb, T: Tables>(packet: &P, flow: &FlowKey, tables: &T) -> u8 {
+    let endpoint = macs_in_words(packet).and_then(|[task, _]| tables.endpoint(task));
+    let flags = endpoint.map_or(0, |it| it.flags);
+    let is_accounted = flags & HAS_ACCESS_LOG != 0 || tables.logs_ends(TaskKey::of(flow));
+    let is_spliced =
+        !is_udp(flow) && (flags & SENDS_PROXY_HEADER != 0 || tables.splice(flow).is_some());
+    (u8::from(is_accounted) * Binding::ACCOUNTED) | (u8::from(is_spliced) * Binding::SPLICED)
 }
 
 /// Applies a request to an aborted connection. Only a SYN goes on, and begins a new one.

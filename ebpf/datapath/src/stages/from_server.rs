@@ -4,8 +4,8 @@ use crate::{
     Reason, Side, Skb, Tables, Verdict,
     abi::{Binding, Counter, Stage, TaskKey},
     conntrack::flow::is_udp,
-    external::binding,
     external::translate::{exceeded_mtu, translate},
+    external::{account, binding},
     handover::{Decision, conclude, leave_to, or_drop, reject, weight},
     nat::headers::{UPLINK, read},
     nat::snat_port::response_key,
@@ -54,6 +54,7 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         return Ok(reject(Reason::TcTooBig, mtu, tables));
     }
     binding::track(packet, (&ip, Side::Task), (&key, binding), tables);
+    account::note(packet, (&ip, Side::Task), binding, tables);
     let ports = both_ports(u16::from_be(flow.task_port), u16::from_be(flow.client_port));
     translate(packet, &ip, ([&flow.task, &flow.client], ports), forwarder.inner_mtu)?;
     // A forwarder is its own gateway.
@@ -65,7 +66,8 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         tables.count_forwarded(TaskKey::of(flow), Side::Task, add);
     }
     tables.count(Reason::ExternalReceived, add);
-    Ok(leave_to(Stage::Forwarder))
+    let is_spliced = binding.extensions & Binding::SPLICED != 0;
+    Ok(leave_to(if is_spliced { Stage::SpliceDown } else { Stage::Forwarder }))
 }
 
 /// Whether an ICMP error says that the port, the host or its network is unreachable.

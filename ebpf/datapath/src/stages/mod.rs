@@ -2,9 +2,11 @@
 //!
 //! A stage parses the packet again, and counts it in its hook's place.
 
+pub mod admit;
 pub mod answer;
 pub mod begin;
 pub mod bind;
+pub mod challenge;
 mod deliver;
 pub mod direct;
 pub mod egress;
@@ -18,6 +20,8 @@ pub mod overlay;
 pub mod query;
 pub mod reject;
 pub mod search;
+pub mod splice_down;
+pub mod splice_up;
 pub mod tag;
 pub mod task;
 pub mod to_server;

@@ -59,6 +59,7 @@ fn respond<F: Family, P: Skb, T: Tables>(
                     | Reason::TaskNoPort
                     | Reason::ExternalNoPort
                     | Reason::ExternalAborted
+                    | Reason::SpliceLost
                     | Reason::ExternalAbortedResponse
                     | Reason::TcNotPublished
                     | Reason::TcNoTask
@@ -93,10 +94,16 @@ fn respond<F: Family, P: Skb, T: Tables>(
 const fn is_by_forwarder(reason: Reason) -> bool {
     use Reason::{
         ExternalAborted, ExternalForbidden, ExternalNoPort, ExternalNoRoute, ExternalTooBig,
+        SpliceLost,
     };
     matches!(
         reason,
-        ExternalNoPort | ExternalNoRoute | ExternalTooBig | ExternalForbidden | ExternalAborted
+        ExternalNoPort
+            | ExternalNoRoute
+            | ExternalTooBig
+            | ExternalForbidden
+            | ExternalAborted
+            | SpliceLost
     )
 }
 

@@ -2,16 +2,16 @@
 
 use crate::{
     Reason, Side, Skb, Tables, Verdict,
-    abi::{Counter, FlowKey, Forwarder, Stage, TaskKey},
+    abi::{Binding, Counter, FlowKey, Forwarder, Stage, TaskKey},
     conntrack::flow::request_key,
-    external::binding,
     external::translate::{count_hop, exceeded_mtu, translate},
+    external::{account, binding},
     handover::{Decision, conclude, leave_to, or_drop, reject, weight},
     nat::headers::read,
     tunnel::exit::by_cached_hop,
-    wire::ip::{Family, Ip, V4, V6, is_mapped},
-    wire::packet::{LOOPBACK, macs_in_words, put_macs},
-    wire::protocol::both_ports,
+    wire::ip::{Family, Ip, V4, V6, is_mapped, tcp_flags},
+    wire::packet::{LOOPBACK, SPLICED, macs_in_words, put_macs},
+    wire::protocol::{begins, both_ports},
 };
 
 /// Decides on a request that is addressed to a forwarder.
@@ -48,6 +48,18 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     let Some((key, binding)) = found.filter(|(_, it)| it.routed >= tables.now()) else {
         return Ok(leave_to(Stage::Bind));
     };
+    if binding.extensions != 0 {
+        core::hint::cold_path();
+        let is_clients = macs_in_words(packet).is_some_and(|[_, from]| from != SPLICED);
+        // After a cookie, the SYN that opens the account comes from the splice.
+        let counts = is_clients || begins(tcp_flags(packet, &ip));
+        if counts && account::note(packet, (&ip, Side::Client), binding, tables) {
+            account::complete(&flow, tables);
+        }
+        if is_clients && binding.extensions & Binding::SPLICED != 0 {
+            return Ok(leave_to(Stage::SpliceUp));
+        }
+    }
     if let mtu @ 1.. = exceeded_mtu(packet, &ip, &key.remote, binding.mtu) {
         return Ok(reject(Reason::ExternalTooBig, mtu, tables));
     }

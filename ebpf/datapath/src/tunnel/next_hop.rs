@@ -16,7 +16,7 @@ use crate::{
     wire::bytes::put,
     wire::ip::{Family, V6, mapped},
     wire::layout::eth,
-    wire::packet::RouteQuery,
+    wire::packet::{Packet, RouteQuery, macs_in_words},
 };
 
 /// How long a next hop that has changed may still be used.
@@ -154,6 +154,14 @@ fn fill(entry: &mut NextHop, found: Option<Macs>) -> Option<()> {
     entry.state = NextHop::UNKNOWN;
     (entry.macs, entry.state) = (found?, NextHop::FOUND);
     Some(())
+}
+
+/// Whether a frame was addressed to the interface that has these MACs. A flooded or mirrored frame
+/// is another host's.
+#[inline(always)]
+pub(crate) fn is_addressed<P: Packet>(packet: &P, [_, middle, last]: Macs) -> bool {
+    let own = (middle >> 16 | last << 16, (last >> 16) as u16);
+    macs_in_words(packet).is_some_and(|[to, _]| to == own)
 }
 
 /// Puts the MACs into a frame's header.

@@ -6,5 +6,6 @@ pub(crate) mod echo;
 pub mod inner_source;
 pub mod ip;
 pub mod layout;
+pub mod options;
 pub mod packet;
 pub mod protocol;

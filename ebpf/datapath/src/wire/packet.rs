@@ -22,6 +22,10 @@ pub(crate) const ANSWER: MacWords = (0x02, 0);
 /// Source MAC of a task's packet for its own node.
 pub(crate) const FROM_TASK: MacWords = (0x06, 0);
 
+/// Source MAC of a request that has been [spliced](crate::splice). Every other request for a
+/// forwarder has got its gateway's.
+pub(crate) const SPLICED: MacWords = (0x0a, 0);
+
 /// What the outer headers of a packet in VXLAN say.
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +62,16 @@ pub trait Packet {
         self.bytes(at).map_or(u8::MAX, |[byte]| *byte)
     }
 
+    /// Copies so many bytes of TCP options from any offset; false unless they are 1 to 40, and the
+    /// packet has them.
+    fn copy_options<const N: usize>(&self, at: u32, bytes: u32, to: &mut [u8; N]) -> bool {
+        let fits = (1..=40).contains(&bytes) && self.holds(at + bytes);
+        for (index, byte) in (at..).zip(to).take(if fits { bytes as usize } else { 0 }) {
+            *byte = self.payload_byte(index as usize);
+        }
+        fits
+    }
+
     /// Whether the packet has this many bytes.
     fn holds(&self, bytes: u32) -> bool;
 
@@ -87,6 +101,9 @@ pub trait Frame: Packet {
 
     /// Takes `bytes` off its beginning; false when it has no more than these.
     fn shrink(&mut self, bytes: u32) -> bool;
+
+    /// Cuts or extends it at its end to so many bytes; false when there is no room.
+    fn set_length(&mut self, bytes: u32) -> bool;
 
     /// The first twelve bytes of a frame that the kernel's routes lead out of the interface that
     /// this one came in by; `None` where they lead elsewhere, or the next hop is not known.

@@ -7,7 +7,7 @@ use core::ptr::{self, NonNull};
 
 use aya_ebpf::{
     bindings::{
-        BPF_F_NO_PREALLOC, BPF_NOEXIST,
+        BPF_ANY, BPF_F_NO_PREALLOC, BPF_NOEXIST,
         bpf_map_type::{BPF_MAP_TYPE_ARRAY, BPF_MAP_TYPE_HASH, BPF_MAP_TYPE_PERCPU_ARRAY},
     },
     helpers::{bpf_map_delete_elem, bpf_map_lookup_elem, bpf_map_update_elem},
@@ -74,13 +74,22 @@ impl<
     /// Adds an entry; false if the key exists, or the map is full.
     #[inline(always)]
     pub fn add<K, V>(&self, key: &K, value: &V) -> bool {
+        self.update(key, value, BPF_NOEXIST)
+    }
+
+    /// Adds or replaces an entry; false if the map is full.
+    #[inline(always)]
+    pub fn put<K, V>(&self, key: &K, value: &V) -> bool {
+        self.update(key, value, BPF_ANY)
+    }
+
+    #[inline(always)]
+    fn update<K, V>(&self, key: &K, value: &V, flags: u32) -> bool {
         const { assert!(size_of::<K>() == KEY && size_of::<V>() == VALUE) };
         let (map, key, value) =
             (ptr::from_ref(self).cast_mut(), ptr::from_ref(key), ptr::from_ref(value));
         // SAFETY: it is a map, and key and value have its sizes.
-        unsafe {
-            bpf_map_update_elem(map.cast(), key.cast(), value.cast(), BPF_NOEXIST.into()) == 0
-        }
+        unsafe { bpf_map_update_elem(map.cast(), key.cast(), value.cast(), flags.into()) == 0 }
     }
 
     /// Removes an entry; false if there was none.

@@ -7,6 +7,7 @@
 mod bypass;
 mod clients;
 mod connections;
+mod cookies;
 mod external;
 mod flow_storage;
 mod flows;
@@ -18,6 +19,7 @@ mod screening;
 mod search;
 mod snat;
 mod sole;
+mod splices;
 mod tunnel;
 
 use aya_ebpf::{

@@ -15,7 +15,7 @@ use shoal_datapath::{
     search::budget::BudgetTables,
     search::pins::{self, Note, PinTables},
     search::unanswered::UnansweredTables,
-    search::{SearchTables, backend},
+    search::{SearchTables, Sought, backend},
     word::Word,
 };
 
@@ -79,13 +79,18 @@ unsafe extern "C" fn write_note(key: *const FlowKey, note: u32) -> bool {
 unsafe extern "C" fn query_task(
     key: *mut FlowKey,
     flow: *const Flow,
-    is_syn: bool,
+    sought: u32,
     service: u16,
     number: u32,
 ) -> u32 {
     // SAFETY: as the caller promises.
     let (Some(key), Some(flow)) = (unsafe { (key.as_mut(), flow.as_ref()) }) else { return 0 };
-    backend::query_task(key, (flow, is_syn), (service, number), &Maps)
+    let sought = match sought {
+        it if it == Sought::Flow as u32 => Sought::Flow,
+        it if it == Sought::Client as u32 => Sought::Client,
+        _ => Sought::Either,
+    };
+    backend::query_task(key, (flow, sought), (service, number), &Maps)
 }
 
 #[unsafe(no_mangle)]
@@ -155,9 +160,9 @@ impl SearchTables for Maps {
     }
 
     #[inline(always)]
-    fn query_task(&self, key: &mut FlowKey, flow: (&Flow, bool), task: (u16, u32)) -> u32 {
+    fn query_task(&self, key: &mut FlowKey, flow: (&Flow, Sought), task: (u16, u32)) -> u32 {
         // SAFETY: they are references.
-        unsafe { query_task(key, flow.0, flow.1, task.0, task.1) }
+        unsafe { query_task(key, flow.0, flow.1 as u32, task.0, task.1) }
     }
 
     #[inline(always)]

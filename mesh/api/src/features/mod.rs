@@ -50,6 +50,11 @@ impl Feature {
     /// External backends by DNS name. Workers get the name as the host of their checks.
     const NAMED_BACKENDS: Self = Self { name: "a backend by name", level: 6, needs_workers: true };
 
+    /// External backends with `proxy=v2`.
+    const PROXY_PROTOCOL: Self = Self { name: "the PROXY protocol", level: 6, needs_workers: true };
+    /// Cookies during a SYN flood.
+    pub const SYN_COOKIES: Self = Self { name: "SYN cookies", level: 6, needs_workers: true };
+
     const fn for_managers(name: &'static str, level: u32) -> Self {
         Self { name, level, needs_workers: false }
     }
@@ -70,6 +75,7 @@ impl Feature {
                 probe.is_some_and(|it| !matches!(it.kind, ProbeKind::Tcp | ProbeKind::Http)),
             ),
             (Self::STANDBYS, spec.backends().iter().any(|it| it.standby != 0)),
+            (Self::PROXY_PROTOCOL, spec.backends().iter().any(|it| it.proxy_protocol)),
             (Self::NAMED_BACKENDS, spec.backends().iter().any(|it| it.dns_name().is_some())),
         ];
         options

@@ -61,6 +61,7 @@ impl ManagerLevel for Service {
     fn manager_level(&self) -> u32 {
         let options = self.spec.iter().chain(&self.previous_spec).flat_map(Feature::used_by);
         let holds_slots = !self.stopped_slots.is_empty() || !self.restarting_slots.is_empty();
+        let options = options.chain(self.syn_flood.map(|_| Feature::SYN_COOKIES));
         options.map(|it| it.level).fold(level_if(holds_slots, Feature::SLOT_ACTIONS), u32::max)
     }
 }

@@ -1,6 +1,7 @@
 //! Networks, floating IPs, filters and the tunnel.
 
 pub mod access;
+mod access_record;
 pub mod address;
 pub mod bypass;
 mod dataplane;
@@ -9,4 +10,5 @@ pub mod encryption;
 pub mod names;
 pub(crate) mod network;
 pub(crate) mod network_members;
+pub mod syn_flood;
 pub mod xdp;

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use crate::{
-    Affinity, Balancing, EndpointMode, EndpointSpec, Node, PortConfig, Predefined, Service,
-    ServiceSpec, Task, duration,
+    Affinity, Balancing, EndpointMode, EndpointSpec, NetworkAttachmentConfig, Node, PortConfig,
+    Predefined, Protocol, Service, ServiceSpec, Task, duration,
 };
 
 /// 100 %, in the unit of shares.
@@ -21,6 +21,9 @@ const AFFINITY_TIMEOUT: RangeInclusive<Duration> =
 /// As in Kubernetes.
 const DEFAULT_AFFINITY_TIMEOUT: Duration = Duration::from_hours(3);
 
+/// With `--balance connections`, the time in which a change of connections has reached the rings.
+pub const SETTLE_TIME: Duration = Duration::from_secs(2);
+
 /// The label that holds a node's weight.
 pub const WEIGHT_LABEL: &str = "shoal.weight";
 /// The weight of a node without it.
@@ -30,6 +33,8 @@ pub const WEIGHTS: RangeInclusive<u32> = 50..=200;
 
 /// The unit of a local budget: see [`ReportUsageResponse`](crate::ReportUsageResponse).
 pub const BUDGET_UNIT: u32 = 1_000;
+
+const BY_CONNECTIONS: &str = "--balance connections";
 
 /// Why a policy is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,6 +72,18 @@ pub fn is_off(word: &str) -> Result<bool, String> {
         "on" | "true" => Ok(false),
         "off" | "false" | "none" => Ok(true),
         _ => Err("use on or off".to_owned()),
+    }
+}
+
+/// Reads `hash` or `connections`; true for `connections`.
+///
+/// # Errors
+/// Another word.
+pub fn is_by_connections(word: &str) -> Result<bool, String> {
+    match word {
+        "hash" | "none" => Ok(false),
+        "connections" => Ok(true),
+        _ => Err("use hash or connections".to_owned()),
     }
 }
 
@@ -206,10 +223,12 @@ impl Balancing {
         let timeout = (affinity == Some(Affinity::ClientIp)).then(|| self.affinity_timeout());
         let slow_start = Some(Duration::from_nanos(self.slow_start_ns)).filter(|it| !it.is_zero());
         let options = [
+            ("access-log", (!self.access_log.is_empty()).then(|| self.access_log.clone())),
             ("affinity", affinity.map(|it| it.word().to_owned())),
             ("affinity-timeout", timeout.map(written)),
             ("allow-from", networks(&endpoint.allow_from)),
             ("backend", networks(&Vec::from_iter(self.backends.iter().map(ToString::to_string)))),
+            ("balance", self.by_connections.then(|| "connections".to_owned())),
             ("canary", (self.canary != 0).then(|| percent(self.canary))),
             ("canary-max-failures", self.canary_max_failures.map(percent)),
             ("deny-from", networks(&endpoint.deny_from)),
@@ -240,6 +259,13 @@ impl ServiceSpec {
         self.balancing.as_ref().unwrap_or(&NO_POLICY)
     }
 
+    /// Whether clients can reach it only on published UDP ports.
+    pub(crate) fn has_only_udp(&self) -> bool {
+        !self.ports().is_empty()
+            && self.ports().iter().all(|it| it.protocol() == Protocol::Udp)
+            && self.networks().iter().all(NetworkAttachmentConfig::is_bridge)
+    }
+
     /// Changes its policy. One that says nothing is left out.
     pub fn edit_balancing(&mut self, edit: impl FnOnce(&mut Balancing)) {
         edit(self.balancing.get_or_insert_default());
@@ -256,6 +282,8 @@ static NO_POLICY: Balancing = Balancing {
     no_outlier_ejection: false,
     backends: Vec::new(),
     resets_unready: false,
+    access_log: String::new(),
+    by_connections: false,
 };
 
 impl Service {
@@ -313,6 +341,7 @@ pub fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
         ("--canary", is_canary),
         ("--prefer", prefers),
         ("--slow-start", policy.slow_start_ns != 0),
+        (BY_CONNECTIONS, policy.by_connections),
     ];
     let Some((flag, _)) = used.into_iter().find(|(_, is_used)| *is_used) else { return Ok(()) };
     let conflicts = [
@@ -343,10 +372,31 @@ pub fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
             "--affinity client-ip: each node would choose another task for a client",
         ),
     ];
-    match conflicts.into_iter().find(|(_, applies, _)| *applies) {
+    let of_connections = connection_conflicts(spec, &endpoint)
+        .map(|(applies, with)| (BY_CONNECTIONS, policy.by_connections && applies, with));
+    match conflicts.into_iter().chain(of_connections).find(|(_, applies, _)| *applies) {
         Some((flag, _, with)) => Err(InvalidBalancing::Conflict(flag, with)),
         None => Ok(()),
     }
+}
+
+/// What keeps a service from being balanced by connections, each with whether the spec has it.
+fn connection_conflicts(spec: &ServiceSpec, endpoint: &EndpointSpec) -> [(bool, &'static str); 4] {
+    [
+        (!spec.balancing().prefer.is_empty(), "--prefer, which chooses tasks by their place"),
+        (
+            endpoint.affinity() == Affinity::ClientIp,
+            "--affinity client-ip, which sends a client's connections to one task",
+        ),
+        (
+            endpoint.ports.iter().any(PortConfig::is_host),
+            "ports in host mode, which are not load-balanced: publish them in ingress mode",
+        ),
+        (
+            spec.has_only_udp(),
+            "a service that has only UDP ports: only TCP connections are counted",
+        ),
+    ]
 }
 
 #[cfg(test)]
@@ -393,6 +443,8 @@ mod tests {
         let sticky =
             refusal(|spec| spec.endpoint.get_or_insert_default().set_affinity(Affinity::ClientIp));
         assert!(sticky.starts_with("--prefer cannot be used with --affinity client-ip"));
+        let counted = refusal(|spec| spec.edit_balancing(|it| it.by_connections = true));
+        assert!(counted.starts_with("--balance connections cannot be used with --prefer"));
         let stored = refusal(|spec| spec.edit_balancing(|it| it.prefer = "none".into()));
         assert!(stored.starts_with("invalid --prefer"));
     }

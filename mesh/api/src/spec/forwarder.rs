@@ -26,6 +26,8 @@ impl ServiceSpec {
             container: Some(ContainerSpec { labels, ..ContainerSpec::default() }),
             networks: self.networks().to_vec(),
             readiness: self.check_of(backend),
+            proxy_protocol: backend.proxy_protocol,
+            log_driver: self.balancing().access_log_driver(),
             ..TaskSpec::default()
         }
     }

@@ -1,5 +1,6 @@
 //! A service's spec: its options, labels and defaults.
 
+pub mod access_log;
 pub mod api_access;
 pub mod autoscale;
 pub mod balancing;

@@ -3,8 +3,8 @@
 use crate::duration::{nanos, nanos_or_never};
 use crate::validate::{allowed_networks, client_network};
 use crate::{
-    Affinity, ServiceSpec, Words as _, autoscale, balancing, deny_list, escape, external, rate,
-    readiness, schedule, writers,
+    Affinity, ServiceSpec, Words as _, access_log, autoscale, balancing, deny_list, escape,
+    external, rate, readiness, schedule, writers,
 };
 
 /// Reads or writes a part of the spec. Some parts must be absent when they are empty.
@@ -60,6 +60,8 @@ options! {
     "--backend", 5, balancing.backends, external::list;
     "--outlier-ejection", 5, balancing.no_outlier_ejection, balancing::is_off;
     "--on-unready", 6, balancing.resets_unready, external::resets;
+    "--access-log", 6, balancing.access_log, access_log::destination;
+    "--balance", 6, balancing.by_connections, balancing::is_by_connections;
     "--ready", 5, readiness.probe, readiness::probe;
     "--ready-failures", 5, readiness.failures, readiness::threshold;
     "--ready-successes", 5, readiness.successes, readiness::threshold;

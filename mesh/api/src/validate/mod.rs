@@ -61,7 +61,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
     if !task.attached_container.is_empty() || task.engine_networks != 0 {
         return Err(Invalid::AttachedContainer);
     }
-    if !task.external_backend.is_empty() {
+    if !task.external_backend.is_empty() || task.proxy_protocol {
         return Err(Invalid::Forwarder);
     }
     crate::external::check(spec)?;

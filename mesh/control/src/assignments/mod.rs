@@ -34,6 +34,7 @@ use crate::id::{Hasher, Id};
 use crate::log::LogLine;
 use crate::nodes::sessions::{RESTART_GRACE, Sessions};
 use crate::store::Store;
+use crate::traffic::Steering;
 
 use drains::Drains;
 use files::{Files, is_assigned};
@@ -136,6 +137,17 @@ impl AssignmentSets {
                 Touched::Volume(_) => {}
                 Touched::Cluster => {}
             }
+        }
+    }
+
+    /// The routes of these tasks change without a write.
+    pub(crate) fn steer(&mut self, changes: Vec<(Id, Steering)>) {
+        for (task, steering) in changes {
+            self.routes.steering.remove(&task);
+            self.routes
+                .steering
+                .extend((steering != Steering::default()).then_some((task, steering)));
+            self.news.tasks.insert(task);
         }
     }
 

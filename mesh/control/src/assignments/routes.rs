@@ -19,6 +19,7 @@ use shoal_api::{
 
 use crate::id::{Id, digest64};
 use crate::store::Store;
+use crate::traffic::Steering;
 
 use super::dnsrr::DnsrrNames;
 use super::messages::Changes;
@@ -52,16 +53,18 @@ pub(super) struct Routes {
     preferences: BTreeMap<Id, String>,
     pub(super) slow_starts: SlowStarts,
     pub(super) outages: Outages,
+    /// By task, where it is not the default.
+    pub(super) steering: BTreeMap<Id, Steering>,
 }
 
 /// Number of the node, whether it is up, and whether its tasks have IPv6.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NodeView(u32, bool, bool);
 
-/// Number of the service, whether it publishes ports, its slow start and stable version, and its
-/// virtual IPs.
+/// Number of the service, whether it publishes ports, its slow start, stable version and cookie
+/// key, and its virtual IPs.
 #[derive(Clone, Debug, PartialEq)]
-struct ServiceView(u32, bool, (u64, Option<u64>), Vec<VirtualIp>);
+struct ServiceView(u32, bool, (u64, [Option<u64>; 2]), Vec<VirtualIp>);
 
 impl Routes {
     /// Ids of all nodes, services and networks with routes.
@@ -155,7 +158,8 @@ impl Routes {
     pub(super) fn service(&mut self, id: &Id, service: Option<&Service>) -> bool {
         self.dnsrr.follow(id, service);
         let view = service.map(|service| {
-            let shares = (service.balancing().slow_start_ns, service.stable_version());
+            let versions = [service.stable_version(), service.cookie_key_id()];
+            let shares = (service.balancing().slow_start_ns, versions);
             ServiceView(
                 service.number,
                 !service.ports.is_empty(),
@@ -201,6 +205,7 @@ impl Routes {
                 rate_limit: endpoint.map_or(0, |endpoint| endpoint.rate_limit),
                 client_rate_limit: endpoint.map_or(0, |endpoint| endpoint.client_rate_limit),
                 balancing: service.routed_balancing(),
+                cookie_key: service.syn_flood.and_then(|it| it.key),
             };
             (service.number, route)
         });
@@ -275,6 +280,11 @@ impl Routes {
         for (_, route) in routes.iter_mut().filter(|(_, it)| it.state() == BackendState::Active) {
             let of = task.and_then(|task| Some((store.service(&task.service_id)?, task)));
             route.cold = of.map_or(0, |(service, task)| self.slow_starts.cold(service, task, now));
+            let Steering { cookie_key, load_percent } =
+                self.steering.get(id).copied().unwrap_or_default();
+            route.gets_cookies =
+                route.vni == 0 && of.is_some_and(|(it, _)| it.cookie_key_id() == Some(cookie_key));
+            route.load_percent = load_percent;
         }
         if old.is_empty() && routes.is_empty() {
             return Vec::new();
@@ -430,6 +440,8 @@ fn backends(store: &Store, task: &Task, is_kept: bool) -> Vec<(u32, RouteBackend
             names: overlay.then(|| names(store, service, task, node, attachment)),
             canary: service.is_some_and(|service| service.is_canary(task)),
             cold: 0,
+            gets_cookies: false,
+            load_percent: 0,
             drained: task.drained,
             has_identity: overlay && task.has_identity(),
             not_ready,

@@ -38,6 +38,7 @@ use crate::reconcilers::orphans::{self, Orphans};
 use crate::refusal::Refusal;
 use crate::role::{Role, StepContext};
 use crate::store::Store;
+use crate::traffic::Steering;
 
 use reports::{Report, Reports};
 
@@ -401,7 +402,13 @@ impl Dispatcher {
         self.assignment_sets.drain_timeouts(store, &self.sessions, self.now)
     }
 
-    pub(crate) fn assignments(&mut self, store: &Store) -> Vec<(String, Assignments)> {
+    /// * `steering` - of the tasks for which it has changed.
+    pub(crate) fn assignments(
+        &mut self,
+        store: &Store,
+        steering: Vec<(Id, Steering)>,
+    ) -> Vec<(String, Assignments)> {
+        self.assignment_sets.steer(steering);
         self.assignment_sets.assignments(store, &mut self.sessions, self.now)
     }
 

@@ -11,7 +11,8 @@
 //! * In a clustered service, too, no other slots are begun with until a new task has run for
 //!   `monitor`. Its unavailable members count as well: see [`super::update_members`].
 //! * With a slow start, a slot is in the update until its new task has its whole share. With
-//!   `start-first`, the old task serves the rest meanwhile.
+//!   `start-first`, the old task serves the rest meanwhile. `--balance connections` counts as a
+//!   slow start of [`SETTLE_TIME`], so that one task's clients have settled before the next stops.
 //! * When no slot is in the update any more, it waits for failures for `monitor` before it is
 //!   complete. If `delay` is not shorter than `monitor`, it waits for `delay` and one second.
 //! * Each new task is watched for that long, too, unless `monitor` is 0.
@@ -19,6 +20,7 @@
 
 use std::time::Duration;
 
+use shoal_api::balancing::SETTLE_TIME;
 use shoal_api::time::Timestamp;
 use shoal_api::{FailureAction, Task, UpdateConfig, UpdateOrder, UpdateState, dirty};
 
@@ -117,7 +119,9 @@ impl<K: SlotKey> ServicePass<'_, '_, K> {
     }
 
     fn slow_start(&self) -> Duration {
-        Duration::from_nanos(self.service.balancing().slow_start_ns)
+        let policy = self.service.balancing();
+        let least = if policy.by_connections { SETTLE_TIME } else { Duration::ZERO };
+        Duration::from_nanos(policy.slow_start_ns).max(least)
     }
 
     /// Whether a task of the present update has been running for `monitor`.

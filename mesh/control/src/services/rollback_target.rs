@@ -107,7 +107,7 @@ fn task(target: &mut TaskSpec, old: &TaskSpec, new: &TaskSpec) {
 fn balancing(target: &mut Balancing, old: &Balancing, new: &Balancing) {
     carry!(target, old, new, Balancing {
         prefer, slow_start_ns, affinity_timeout_ns, canary, canary_max_failures, no_outlier_ejection,
-        backends, resets_unready
+        backends, resets_unready, access_log, by_connections
     } except {});
 }
 

@@ -60,6 +60,9 @@ fn timestamps(object: &mut Object) -> Vec<&mut u64> {
             if let Some(job) = &mut service.job_status {
                 all.extend([&mut job.started_at_ns, &mut job.last_skipped_at_ns]);
             }
+            if let Some(flood) = &mut service.syn_flood {
+                all.extend([&mut flood.started_at_ns, &mut flood.ended_at_ns]);
+            }
             all.extend(service.last_scaling.as_mut().map(|it| &mut it.at_ns));
             &mut service.meta
         }

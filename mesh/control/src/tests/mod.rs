@@ -49,6 +49,7 @@ mod slow_start;
 mod start_first;
 mod start_first_capacity;
 mod store;
+mod traffic;
 mod update;
 mod volume_moves;
 mod volume_stamps;

@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use shoal_datapath::abi::{
-    Address, Backend, BoundKey, Client, Frontend, HAS_BOUND, LEFT_TO_HOST, Limit, Peer, PeerKey,
-    Slot, ring_key,
+    Address, Backend, BoundKey, Client, Cookies, Frontend, HAS_BOUND, LEFT_TO_HOST, Limit, Peer,
+    PeerKey, Slot, ring_key,
 };
 
 use crate::plan::{Plan, is_same};
@@ -57,6 +57,10 @@ pub enum Step {
     PutLimit(u16, Limit),
     /// Removes them.
     DropLimit(u16),
+    /// Sets the key of a service's SYN cookies.
+    PutCookies(u16, Cookies),
+    /// Removes it.
+    DropCookies(u16),
     /// Publishes a port on one address, changes its frontend, or closes it.
     PutBound(BoundKey, Frontend),
     /// Leaves such a port to whoever has it on all addresses.
@@ -128,13 +132,7 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
         steps.push(Step::Own(want.node));
     }
 
-    let allow = want.allowed.difference(&held.allowed);
-    steps.extend(allow.map(|(bits, client)| Step::Allow(*bits, *client)));
-    let deny = want.denied.without(&held.denied).into_iter();
-    steps.extend(deny.map(|(bits, client)| Step::Deny(bits, client)));
-    let limits =
-        want.limits.iter().filter(|(service, limit)| held.limits.get(service) != Some(limit));
-    steps.extend(limits.map(|(service, limit)| Step::PutLimit(*service, *limit)));
+    screen(held, want, &mut steps);
 
     // Add nodes and backends with new numbers, then change rings.
     for (number, address) in &want.nodes {
@@ -194,9 +192,23 @@ pub fn diff(held: &Plan, want: &Plan) -> Vec<Step> {
     steps.extend(undeny.map(|(bits, client)| Step::Undeny(bits, client)));
     steps.extend(gone(&held.limits, &want.limits).map(Step::DropLimit));
     steps.extend(unused.into_iter().map(Step::DropRing));
+    steps.extend(gone(&held.cookies, &want.cookies).map(Step::DropCookies));
     steps.extend(gone(&held.backends, &want.backends).map(Step::DropBackend));
     steps.extend(gone(&held.nodes, &want.nodes).map(Step::DropNode));
     steps
+}
+
+/// Adds the clients, rate limits and cookie keys that frontends and rings will ask for.
+fn screen(held: &Plan, want: &Plan, steps: &mut Vec<Step>) {
+    let allow = want.allowed.difference(&held.allowed);
+    steps.extend(allow.map(|(bits, client)| Step::Allow(*bits, *client)));
+    let deny = want.denied.without(&held.denied).into_iter();
+    steps.extend(deny.map(|(bits, client)| Step::Deny(bits, client)));
+    let limits =
+        want.limits.iter().filter(|(service, limit)| held.limits.get(service) != Some(limit));
+    steps.extend(limits.map(|(service, limit)| Step::PutLimit(*service, *limit)));
+    let keys = want.cookies.iter().filter(|(service, it)| held.cookies.get(service) != Some(it));
+    steps.extend(keys.map(|(service, cookies)| Step::PutCookies(*service, *cookies)));
 }
 
 /// Takes away the frontends that must go, and returns their keys.
@@ -298,6 +310,8 @@ pub fn apply<'a>(held: &mut Plan, steps: impl IntoIterator<Item = &'a Step>) {
             Step::Undeny(bits, client) => held.denied.remove((*bits, *client)),
             Step::PutLimit(service, limit) => drop(held.limits.insert(*service, *limit)),
             Step::DropLimit(service) => drop(held.limits.remove(service)),
+            Step::PutCookies(service, cookies) => drop(held.cookies.insert(*service, *cookies)),
+            Step::DropCookies(service) => drop(held.cookies.remove(service)),
             Step::PutBound(key, frontend) => drop(held.bound.insert(*key, *frontend)),
             Step::DropBound(key) => drop(held.bound.remove(key)),
             Step::PutFrontend(key, frontend) => drop(held.frontends.insert(*key, *frontend)),

@@ -96,7 +96,7 @@ impl Reading {
         self.attempts.wrapping_sub(self.handshakes).wrapping_sub(self.refusals)
     }
 
-    fn growth(&self, first: &Self, count: fn(&Self) -> u64) -> u32 {
+    pub(super) fn growth(&self, first: &Self, count: fn(&Self) -> u64) -> u32 {
         let growth = count(self).wrapping_sub(count(first)).cast_signed().max(0);
         u32::try_from(growth).unwrap_or(u32::MAX)
     }

@@ -12,6 +12,7 @@
 
 mod clients;
 mod fault;
+mod flood;
 mod history;
 mod siblings;
 
@@ -20,6 +21,7 @@ use std::time::Duration;
 
 use self::clients::Clients;
 pub use self::fault::Fault;
+pub use self::flood::FloodDetector;
 use self::history::History;
 pub use self::history::{Queue, Reading, Symptoms, Tally};
 use crate::local_view::Condition;

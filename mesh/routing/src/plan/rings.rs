@@ -95,6 +95,10 @@ impl State {
             };
             policy.cold.extend((cold != 0).then_some((backend.number, cold)));
             policy.canaries.extend(backend.canary.then_some(backend.number));
+            // Without a manager, nobody would take a shift back.
+            if backend.load_percent != 0 && !self.local_view.is_alone {
+                policy.load.insert(backend.number, backend.load_percent);
+            }
         }
         policy.canary_share = assigned.balancing.map_or(0, |it| it.canary);
         policy
@@ -131,6 +135,20 @@ impl State {
         let mut members = assigned.members.to_vec();
         ring::activate_last_resort(&mut members);
         self.plan_external(&mut policy, plan.node, &members, assigned.balancing);
+        if let Some(cookies) = plan.cookies.get(&assigned.number) {
+            let backends = members.iter().filter_map(|it| self.backends.get(&it.number));
+            // A forwarder needs the zero window, and a task would never open it.
+            let backends = backends.filter(|it| {
+                it.gets_cookies && it.external_backend.is_empty() == (cookies.holds_data == 0)
+            });
+            policy.cookies = backends.map(|it| it.number).collect();
+            // A sticky client may be kept by any task, whichever owns its slot.
+            let service = self.services.get(&assigned.number.into());
+            let is_sticky = service.is_some_and(|it| it.affinity() == Affinity::ClientIp);
+            if is_sticky && policy.cookies.len() < members.len() {
+                policy.cookies.clear();
+            }
+        }
         // Backend numbers are reused. A number that belongs to another task now did not own any
         // slots before.
         let is_other = |number: &u32| {

@@ -1,8 +1,8 @@
-//! Who may use published ports, and how often: allow lists, deny lists and rate limits.
+//! Who may use published ports, and how often: allow lists, deny lists, rate limits and cookies.
 
 use shoal_api::validate::client_network;
 use shoal_api::{RouteService, deny_list};
-use shoal_datapath::abi::{DENIES, LIMITED, Limit, RESTRICTED};
+use shoal_datapath::abi::{Cookies, DENIES, LIMITED, Limit, RESTRICTED};
 
 use super::Problem;
 use super::denied::prefix;
@@ -30,6 +30,13 @@ impl State {
         if is_limited(service) {
             let limit = Limit::per_second(service.rate_limit, service.client_rate_limit);
             plan.limits.insert(number, limit);
+        }
+        // A limit counts SYNs, and a client could use one cookie for many connections.
+        let key = service.cookie_key.filter(|it| it.low | it.high != 0 && !is_limited(service));
+        if let Some(key) = key {
+            let holds_data = service.balancing.as_ref().is_some_and(|it| !it.backends.is_empty());
+            let (key, holds_data) = ([key.low, key.high], holds_data.into());
+            plan.cookies.insert(number, Cookies { key, holds_data, ..Cookies::default() });
         }
     }
 

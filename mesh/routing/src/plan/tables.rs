@@ -7,7 +7,7 @@ use std::sync::Arc;
 use shoal_api::RouteBackend;
 use shoal_api::{PortConfig, Protocol};
 use shoal_datapath::abi::{
-    Address, Backend, BoundKey, Frontend, Limit, Links, Peer, PeerKey, Slot,
+    Address, Backend, BoundKey, Cookies, Frontend, Limit, Links, Peer, PeerKey, Slot,
 };
 
 use super::denied::{Denied, Prefix};
@@ -34,6 +34,8 @@ pub struct Plan {
     pub denied: Denied,
     /// Rate limits by service number.
     pub limits: BTreeMap<u16, Limit>,
+    /// By the number of a service that is under a SYN flood. Only the node knows the MTU.
+    pub cookies: BTreeMap<u16, Cookies>,
     /// By [`ring_key`]. Shared, because most rings stay the same
     /// from plan to plan.
     pub rings: BTreeMap<u32, Arc<Vec<Slot>>>,

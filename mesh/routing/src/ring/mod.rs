@@ -9,7 +9,8 @@
 //! replacement gets exactly the old task's slots. A slot also names up to two previous owners that
 //! still exist, as hints for the datapath's search. No connection depends on them.
 //!
-//! A service's [`Policy`] moves slots on from there, also to its `external` backends.
+//! A service's [`Policy`] moves slots on from there, also to its `external` backends, and by their
+//! `load`.
 //!
 //! A ring has one of two sizes, which depends on the number of places only. In the larger one, each
 //! slot of the smaller one is divided into parts, and the places get them in the same order. So
@@ -24,6 +25,7 @@ use shoal_datapath::abi::{PARTS, PREVIOUS_OWNERS, RING_SIZE, Slot};
 mod age;
 mod external;
 mod hash;
+mod load;
 mod maglev;
 mod policy;
 mod shares;
@@ -74,25 +76,40 @@ pub fn next(
     policy: &Policy,
     seed: u64,
 ) -> Vec<Slot> {
-    if policy.forwarders.is_empty() {
-        return of_tasks(before, members, places, policy, seed);
-    }
     let mut tasks = members.to_vec();
     tasks.retain(|member| !policy.forwarders.contains(&member.number));
-    let ring = of_tasks(before, &tasks, places, policy, seed);
-    let weight = holders(&tasks, Active).values().map(|task| policy.warm_weight(*task)).sum();
-    let (owners, before) =
-        (external::owners(&ring, weight, &policy.external, seed), before.unwrap_or_default());
+    let mut ring = of_tasks(before, &tasks, places, policy, seed);
+    if !policy.forwarders.is_empty() {
+        let weight = holders(&tasks, Active).values().map(|task| policy.warm_weight(*task)).sum();
+        ring = external::owners(&ring, weight, &policy.external, seed);
+    }
+    if !policy.load.is_empty() {
+        load::shift(&mut ring, policy, seed);
+    }
+    if !policy.forwarders.is_empty() || !policy.load.is_empty() {
+        renew_hints(&mut ring, before.unwrap_or_default(), members);
+    }
+    for (backends, flag) in [(&policy.forwarders, Slot::EXTERNAL), (&policy.cookies, Slot::COOKIES)]
+    {
+        let slots = if backends.is_empty() { &mut [][..] } else { &mut ring };
+        for slot in slots.iter_mut().filter(|it| backends.contains(&it.backend())) {
+            *slot = slot.with(flag);
+        }
+    }
+    ring
+}
+
+/// Names each slot's previous owners anew, after its owner may have changed.
+fn renew_hints(ring: &mut [Slot], before: &[Slot], members: &[Member]) {
     let running = members.iter().filter(|member| matches!(member.state, Active | Draining));
-    let known: BTreeSet<u32> = running.map(|member| member.number).collect();
-    let with_hints = |(index, slot): (usize, &Slot)| {
-        let before = before[same_hashes(index, owners.len(), before.len())].iter();
+    let (known, size) = (BTreeSet::from_iter(running.map(|member| member.number)), ring.len());
+    for (index, slot) in ring.iter_mut().enumerate() {
+        let before = before[same_hashes(index, size, before.len())].iter();
         let former =
             before.clone().map(|it| it.backend()).chain(before.flat_map(|it| it.previous_owners()));
         let hints = former.filter(|number| *number != slot.backend() && known.contains(number));
-        Slot::new(slot.backend(), first_distinct(hints)).with(slot.0 & Slot::FALLBACK)
-    };
-    owners.iter().enumerate().map(with_hints).collect()
+        *slot = Slot::new(slot.backend(), first_distinct(hints)).with(slot.0 & Slot::FALLBACK);
+    }
 }
 
 /// [`next`] without external backends.

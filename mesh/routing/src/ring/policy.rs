@@ -30,6 +30,10 @@ pub struct Policy {
     pub forwarders: BTreeSet<u32>,
     /// What those external backends get.
     pub external: Vec<ExternalShare>,
+    /// The percentage of its share that a backend gets, where its open connections change that.
+    pub load: BTreeMap<u32, u32>,
+    /// The backends whose SYNs get a cookie.
+    pub cookies: BTreeSet<u32>,
 }
 
 /// What a slot's random numbers are for.

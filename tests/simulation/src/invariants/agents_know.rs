@@ -131,6 +131,8 @@ fn backends(store: &Store, now: Timestamp) -> BTreeMap<u32, RouteBackend> {
                 canary: false,
                 cold: 0,
                 drained: false,
+                gets_cookies: false,
+                load_percent: 0,
                 has_identity: !ingress && task.has_identity(),
                 not_ready: false,
                 number: attachment.backend,

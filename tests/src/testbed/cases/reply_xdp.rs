@@ -44,7 +44,7 @@ fn left(name: &'static str, packet: &Packet) -> Case {
 }
 
 /// A fresh entry for the replies to an address, whose MAC differs from what a lookup finds.
-fn cached(to: IpAddr, state: u32) -> NextHop {
+pub(super) fn cached(to: IpAddr, state: u32) -> NextHop {
     let from = if to.is_ipv4() { HERE.into() } else { IpAddr::from(beside(HERE)) };
     let words = [bytes(from), bytes(to)].concat();
     NextHop {

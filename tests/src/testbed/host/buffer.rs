@@ -98,6 +98,11 @@ impl Frame for Buffer {
         true
     }
 
+    fn set_length(&mut self, bytes: u32) -> bool {
+        self.bytes.resize(bytes as usize, 0);
+        true
+    }
+
     fn next_hop(&self, _from: u32, _way: &RouteQuery) -> Option<[u32; 3]> {
         self.context.next_hop.map(mac_words)
     }

@@ -1,8 +1,15 @@
-//! Forwarders and bindings in collections.
+//! Forwarders, their flows and SYN cookies in collections.
 
 use shoal_datapath::Side;
-use shoal_datapath::abi::{Binding, Counter, FlowKey, Forwarder, SnatKey, TaskKey};
-use shoal_datapath::external::{ExternalTables, better_binding_port, find_binding_port};
+use shoal_datapath::abi::{
+    Account, Binding, Cookies, Counter, FlowKey, Forwarder, LOGS_ENDS, RATE_SEED, SnatKey, Splice,
+    TaskKey,
+};
+use shoal_datapath::conntrack::events::ConnectionTables as _;
+use shoal_datapath::cookie::CookieTables;
+use shoal_datapath::external::{ExternalTables, account, better_binding_port, find_binding_port};
+use shoal_datapath::lb::rate_limit::RateTables as _;
+use shoal_datapath::splice::SpliceTables;
 
 use super::memory::{Memory, leak};
 use crate::testbed::external::CAPACITY;
@@ -48,6 +55,37 @@ impl ExternalTables for Memory<'_> {
         let mut tables = self.external.borrow_mut();
         let key = tables.keys.remove(flow);
         tables.bindings.retain(|at, it| Some(*at) != key || it.flow != *flow);
+        if key.is_some() {
+            tables.splices.remove(flow);
+        }
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        u64::from(self.world.now) * 1_000
+    }
+
+    fn logs_ends(&self, task: TaskKey) -> bool {
+        self.connections.logged(task) & LOGS_ENDS != 0
+    }
+
+    fn open_account(&self, flow: &FlowKey) -> bool {
+        let accounts = &mut self.external.borrow_mut().accounts;
+        accounts.len() < CAPACITY && accounts.insert(*flow, Account::default()).is_none()
+    }
+
+    fn edit_account<R>(&self, flow: &FlowKey, edit: impl FnOnce(&mut Account) -> R) -> Option<R> {
+        self.external.borrow_mut().accounts.get_mut(flow).map(edit)
+    }
+
+    fn close_account(&self, flow: &FlowKey) -> bool {
+        let mut tables = self.external.borrow_mut();
+        let (account, has_room) = (tables.accounts.remove(flow), tables.ended.len() < CAPACITY);
+        tables.ended.extend(account.filter(|_| has_room));
+        has_room || account.is_none()
+    }
+
+    fn add_to_account(&self, flow: &FlowKey, side: Side, flags: u8, bytes: u32) -> bool {
+        account::add(self, flow, side, flags, bytes)
     }
 
     fn find_binding_port(&self, key: &SnatKey, hashes: u64, is_full: bool) -> u16 {
@@ -56,5 +94,36 @@ impl ExternalTables for Memory<'_> {
 
     fn better_binding_port(&self, key: &SnatKey, client: u32, is_full: bool, best: u64) -> u64 {
         better_binding_port(self, key, client, is_full, best)
+    }
+}
+
+impl SpliceTables for Memory<'_> {
+    fn splice(&self, flow: &FlowKey) -> Option<&Splice> {
+        Some(leak(*self.external.borrow().splices.get(flow)?))
+    }
+
+    fn edit_splice(&self, flow: &FlowKey, edit: impl FnOnce(&mut Splice)) {
+        self.external.borrow_mut().splices.entry(*flow).and_modify(edit);
+    }
+
+    fn put_splice(&self, flow: &FlowKey, splice: &Splice) -> bool {
+        let splices = &mut self.external.borrow_mut().splices;
+        let has_room = splices.len() < CAPACITY || splices.contains_key(flow);
+        splices.extend(has_room.then_some((*flow, *splice)));
+        has_room
+    }
+
+    fn secret(&self) -> u64 {
+        self.rates.cell(RATE_SEED)
+    }
+}
+
+impl CookieTables for Memory<'_> {
+    fn cookies(&self, service: u16) -> Option<&Cookies> {
+        self.world.external.cookies.get(&service)
+    }
+
+    fn count_cookie(&self, service: u16, count: usize) {
+        self.external.borrow_mut().cookies.entry(service).and_modify(|it| it.counts[count] += 1);
     }
 }

@@ -27,11 +27,11 @@ use shoal_datapath::lb::rate_limit::{Admission, meter};
 use shoal_datapath::lb::screening::ScreeningTables;
 use shoal_datapath::node::{Clock, NodeTables, TaskTables};
 use shoal_datapath::runs::RunTables;
-use shoal_datapath::search::SearchTables;
 use shoal_datapath::search::backend::query_task;
 use shoal_datapath::search::budget::BudgetTables;
 use shoal_datapath::search::pins::{self, Note, PinTables};
 use shoal_datapath::search::unanswered::UnansweredTables;
+use shoal_datapath::search::{SearchTables, Sought};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{
     ClientPort, MacWords, Reason, SnatEvent, allocate_port, better_port, find_client_port,
@@ -319,7 +319,7 @@ impl SearchTables for Memory<'_> {
         pins::note(self, key, note);
     }
 
-    fn query_task(&self, key: &mut FlowKey, flow: (&Flow, bool), task: (u16, u32)) -> u32 {
+    fn query_task(&self, key: &mut FlowKey, flow: (&Flow, Sought), task: (u16, u32)) -> u32 {
         query_task(key, flow, task, self)
     }
 

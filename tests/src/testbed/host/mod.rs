@@ -95,7 +95,7 @@ pub fn takes_shortcut(case: &Case) -> bool {
 /// The verdict and the bytes that XDP's second program makes of a case's packet.
 pub fn by_general_xdp(case: &Case) -> (Verdict, Vec<u8>) {
     let mut packet = Buffer::of(case);
-    (shoal_datapath::general_xdp(&mut packet, &Memory::new(&case.world)), packet.bytes)
+    (run_xdp_stages(Verdict::GENERAL_XDP, &mut packet, &Memory::new(&case.world)), packet.bytes)
 }
 
 /// How often a case's hook reads a table, and how often it calls a search or writes a flow.
@@ -125,8 +125,8 @@ fn run_programs(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict
     if verdict == Verdict::FRAMED {
         verdict = shoal_datapath::ingress_tc(packet, tables);
     }
-    if verdict == Verdict::GENERAL_XDP {
-        return shoal_datapath::general_xdp(packet, tables);
+    if hook == Hook::IngressXdp {
+        return run_xdp_stages(verdict, packet, tables);
     }
     for _ in 0..TAIL_CALLS {
         let Some(stage) = stage_in(verdict) else { return verdict };
@@ -136,6 +136,17 @@ fn run_programs(hook: Hook, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict
         };
     }
     panic!("more than {TAIL_CALLS} tail calls");
+}
+
+fn run_xdp_stages(verdict: Verdict, packet: &mut Buffer, tables: &Memory<'_>) -> Verdict {
+    let stage = match verdict {
+        Verdict::GENERAL_XDP => shoal_datapath::general_xdp,
+        Verdict::COOKIE_XDP => shoal_datapath::cookie_xdp,
+        Verdict::TO_SERVER_XDP => shoal_datapath::to_server_xdp,
+        Verdict::FROM_SERVER_XDP => shoal_datapath::from_server_xdp,
+        _ => return verdict,
+    };
+    run_xdp_stages(stage(packet, tables), packet, tables)
 }
 
 fn stage_in(verdict: Verdict) -> Option<Stage> {

@@ -16,7 +16,7 @@ use aya::maps::{Array, HashMap, Map, MapData, ProgramArray, RingBuf};
 use aya::programs::{Program, ProgramInfo, SchedClassifier, Xdp};
 use aya::util::KernelVersion;
 use aya::{Ebpf, EbpfLoader};
-use shoal_datapath::abi::{Client, FLOWS_PER_SET, Stage, maps, programs, tail_calls};
+use shoal_datapath::abi::{Client, FLOWS_PER_SET, Stage, XDP_STAGES, maps, programs, tail_calls};
 use shoal_datapath::trace::{self, Event, Filter};
 use shoal_datapath::{Reason, Verdict};
 
@@ -148,15 +148,17 @@ impl Loaded {
         })
     }
 
-    /// XDP's hook, loaded with its stage.
+    /// XDP's hook, loaded with its stages.
     ///
     /// # Errors
     /// The verifier's, with its log.
     pub fn xdp(&mut self) -> Result<&mut Xdp> {
-        if self.ebpf.program(programs::GENERAL_XDP).is_some_and(|it| it.fd().is_err()) {
-            let stage = xdp(&mut self.ebpf, programs::GENERAL_XDP)?.fd()?.try_clone()?;
-            let map = self.ebpf.map_mut(maps::XDP_STAGE).context("no stage for XDP")?;
-            ProgramArray::try_from(map)?.set(0, &stage, 0)?;
+        for (index, name) in (0..).zip(XDP_STAGES) {
+            if self.ebpf.program(name).is_some_and(|it| it.fd().is_err()) {
+                let stage = xdp(&mut self.ebpf, name)?.fd()?.try_clone()?;
+                let map = self.ebpf.map_mut(maps::XDP_STAGE).context("no stages for XDP")?;
+                ProgramArray::try_from(map)?.set(index, &stage, 0)?;
+            }
         }
         xdp(&mut self.ebpf, programs::INGRESS_XDP)
     }
@@ -184,7 +186,9 @@ impl Loaded {
     /// The verifier's, with its log.
     pub fn info(&mut self, name: &str) -> Result<ProgramInfo> {
         Ok(match name {
-            programs::INGRESS_XDP | programs::GENERAL_XDP => xdp(&mut self.ebpf, name)?.info()?,
+            _ if name == programs::INGRESS_XDP || XDP_STAGES.contains(&name) => {
+                xdp(&mut self.ebpf, name)?.info()?
+            }
             _ => tc(&mut self.ebpf, name)?.info()?,
         })
     }

@@ -9,6 +9,8 @@ mod bound;
 mod canary;
 mod external;
 mod floating;
+mod floods;
+mod least_connections;
 mod limits;
 mod listeners;
 mod screening;

@@ -5,9 +5,8 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use shoal_api::external::Server;
 use shoal_api::{Assignments, BypassInfo, DataplaneStatus};
-use shoal_routing::driver::Filter;
+use shoal_routing::driver::{Filter, ForwardTo};
 use shoal_routing::plan::Gap;
 use shoal_routing::{Detachment, Directory, DriverError, TaskLink};
 use tokio::sync::{mpsc, oneshot};
@@ -38,7 +37,7 @@ pub enum DataplaneError {
 #[derive(Debug)]
 pub(super) enum Change {
     Attach(TaskLink, OwnedFd),
-    Forward(TaskLink, Server),
+    Forward(TaskLink, ForwardTo),
     Detach(Detachment),
 }
 

@@ -21,12 +21,11 @@ use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use shoal_api::external::Server;
 use shoal_api::{
     Assignments, BypassInfo, BypassReport, DataplaneStatus, KernelReport, NicReport, WireguardInfo,
 };
 use shoal_loops::supervise;
-use shoal_routing::driver::Filter;
+use shoal_routing::driver::{Filter, ForwardTo};
 use shoal_routing::encryption::{TaskPaths, Wireguard};
 use shoal_routing::plan::Gap;
 use shoal_routing::{DataplaneDriver, Detachment, Directory, Names, TaskLink};
@@ -220,9 +219,9 @@ impl DataplaneClient {
     pub(crate) async fn forward(
         &self,
         link: TaskLink,
-        server: Server,
+        to: ForwardTo,
     ) -> Result<(), DataplaneError> {
-        self.request(|done| Command::Change(Change::Forward(link, server), done)).await
+        self.request(|done| Command::Change(Change::Forward(link, to), done)).await
     }
 
     /// Ends a forwarder's UDP sessions.

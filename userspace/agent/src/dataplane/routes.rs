@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use shoal_api::{Affinity, BackendState, Balancing, EncryptionPhase, PortConfig, RouteBackend};
+use shoal_api::{
+    Affinity, BackendState, Balancing, EncryptionPhase, PortConfig, RouteBackend, RouteService,
+};
 use shoal_routing::{Condition, State};
 
 use super::frontends::Frontends;
@@ -38,6 +40,10 @@ pub(crate) struct Routes {
     forwarders: Vec<Vec<(u32, u16)>>,
     /// This node's forwarders, by task id.
     pub(crate) own_forwarders: BTreeMap<String, Forwarding>,
+    /// This node's tasks whose services are balanced by connections, by id.
+    pub(crate) balanced: BTreeSet<String>,
+    /// By the id of each service that has a key for SYN cookies: its ring, and that key's id.
+    pub(crate) floods: BTreeMap<String, (u16, u64)>,
     /// For the flow log.
     pub(crate) frontends: Frontends,
 }
@@ -83,6 +89,7 @@ impl Routes {
             digest: state.routes_digest(),
             is_encrypted,
             serves_ipv6: state.nodes().any(|node| node.serves_ipv6),
+            floods: state.services().filter_map(flood_of).collect(),
             frontends: Frontends::of(state),
             ..Self::default()
         };
@@ -111,6 +118,9 @@ impl Routes {
                 let own = (backend.task_id.clone(), backend.ring_state());
                 routes.own_backends.insert(backend.number, own);
                 routes.note_forwarder(backend, state);
+                if state.balancing(backend.service).is_some_and(|it| it.by_connections) {
+                    routes.balanced.insert(backend.task_id.clone());
+                }
                 routes.note_ejectable(backend, state.balancing(backend.service));
                 routes.sticky.extend(sticky.get(&backend.service).map(|_| backend.task_id.clone()));
             } else if backend.may_serve() {
@@ -218,6 +228,11 @@ impl Routes {
         let drains = is_newer && *state == BackendState::Draining;
         tasks.get(task).copied().max(drains.then_some(Condition::Draining))
     }
+}
+
+fn flood_of(service: &RouteService) -> Option<(String, (u16, u64))> {
+    let key = service.cookie_key?;
+    Some((service.service_id.clone(), (service.number.try_into().ok()?, key.id)))
 }
 
 fn gets_traffic(backend: &RouteBackend) -> bool {

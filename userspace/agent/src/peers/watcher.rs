@@ -328,7 +328,7 @@ impl Watcher {
         let disputed = self.routes.disputed(&self.wiring.conditions.borrow(), &backends);
         let unconfirmed = self.queries.unconfirmed(&disputed, now);
         backends.extend(unconfirmed.into_iter().map(|it| (it, Condition::NotReady)));
-        let local_view = LocalView { nodes, backends, unhealthy };
+        let local_view = LocalView { nodes, backends, unhealthy, is_alone };
         if *self.wiring.local_view.borrow() != local_view {
             self.wiring.local_view.send_replace(local_view);
         }

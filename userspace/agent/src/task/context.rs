@@ -6,7 +6,7 @@ use shoal_api::template::{NodeFacts, TemplateError};
 use shoal_api::{Task, TaskStatus};
 use shoal_dns::name_server::{NameServer, Registration};
 use shoal_routing::LocalView;
-use shoal_routing::driver::Steer;
+use shoal_routing::driver::{AcceptCookies, Steer};
 use shoal_routing::encryption::TaskPaths;
 use shoal_runtime::host::Runtimes;
 use shoal_runtime::observations::Observations;
@@ -36,6 +36,7 @@ pub(crate) struct TaskContext {
     pub(crate) dataplane: DataplaneClient,
     pub(crate) name_server: NameServer,
     pub(crate) steer: Option<Steer>,
+    pub(crate) accept_cookies: Option<AcceptCookies>,
     /// Without them, no task is ejected.
     pub(crate) peers: Option<Peers>,
     pub(crate) files: TaskFiles,

@@ -9,6 +9,7 @@ use shoal_api::TaskState;
 use shoal_api::external::Server;
 use shoal_loops::Backoff;
 use shoal_routing::Condition;
+use shoal_runtime::native::access_log_receiver;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -33,6 +34,10 @@ impl TaskLoop {
             Err(why) => return End::rejected(format!("invalid external backend: {why}")),
         };
         let is_adopted = self.status.state() >= TaskState::Starting;
+        let receiver = match access_log_receiver(&self.task, &self.context.node.hostname) {
+            Ok(receiver) => receiver,
+            Err(why) => return End::rejected(format!("invalid access log: {why}")),
+        };
         match network::forward(&self.context.dataplane, &self.task, server).await {
             Err(error) if !is_adopted => {
                 return End::rejected(format!("cannot forward to {server}: {error}"));
@@ -42,11 +47,15 @@ impl TaskLoop {
         }
         self.advance(TaskState::Starting, "starting", 0);
         self.context.measured.begin(&self.task, 0, is_adopted);
+        let access_log = receiver.map(|it| self.context.measured.open_access_log(&self.task, it));
         let (latest, findings) = watch::channel(Findings::default());
         let failover = Failover::new(&self.context, &self.task.id, server, findings);
         tokio::select! {
             () = self.serve(server, &latest) => {}
             () = failover.run() => {}
+        }
+        if let Some(access_log) = access_log {
+            access_log.close().await;
         }
         End::shutdown(None)
     }

@@ -118,6 +118,7 @@ impl TaskLoop {
             {
                 let (measured, routes) =
                     (&self.context.measured, self.context.dataplane.routes.clone());
+                let netns = (netns, self.context.accept_cookies.as_ref());
                 monitors.start(&self.task, netns, self.context.peers.as_ref(), measured, routes);
             }
             tokio::select! {

@@ -1,5 +1,6 @@
 //! The monitors that decide whether a running task gets new connections. None of them stops it.
 
+mod cookies;
 mod findings;
 mod listeners;
 mod outliers;
@@ -19,8 +20,10 @@ use futures::stream::FuturesUnordered;
 use ipnetwork::Ipv4Network;
 use shoal_api::Task;
 use shoal_api::external::Server;
+use shoal_routing::driver::AcceptCookies;
 use tokio::sync::watch;
 
+use self::cookies::CookieReadiness;
 pub(crate) use self::findings::Findings;
 use self::listeners::Listeners;
 use self::outliers::OutlierMonitor;
@@ -66,7 +69,7 @@ impl Monitors {
     pub(crate) fn start(
         &mut self,
         task: &Task,
-        netns: OwnedFd,
+        (netns, accept_cookies): (OwnedFd, Option<&AcceptCookies>),
         peers: Option<&Peers>,
         measured: &MeasuredTasks,
         routes: watch::Receiver<Arc<Routes>>,
@@ -85,6 +88,7 @@ impl Monitors {
                     let monitor = OutlierMonitor {
                         task_id,
                         listeners: Some(listeners),
+                        cookies: CookieReadiness::of_task(task, accept_cookies),
                         peers,
                         measured,
                         routes,
@@ -123,7 +127,9 @@ impl Monitors {
         )));
         if let Some(peers) = peers.cloned() {
             let (task_id, measured) = (task.id.clone(), measured.clone());
-            let monitor = OutlierMonitor { task_id, listeners: None, peers, measured, routes };
+            let cookies = Some(CookieReadiness::of_forwarder(task));
+            let monitor =
+                OutlierMonitor { task_id, listeners: None, cookies, peers, measured, routes };
             self.running.push(Box::pin(monitor.run(self.findings.clone())));
         }
         self.follow_flow_table(measured);

@@ -1,15 +1,17 @@
-//! Gives a task's [`Tracker`] its readings, its clients, and the symptoms of its siblings.
+//! Gives a task's [`Tracker`] its readings, its clients, and the symptoms of its siblings. The same
+//! readings show a SYN flood.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use shoal_routing::Condition;
 use shoal_routing::meter::ConnectionEvent;
-use shoal_routing::outlier::{Fault, INTERVALS, Reading, SURVEY_TIME, Tracker};
+use shoal_routing::outlier::{Fault, FloodDetector, INTERVALS, Reading, SURVEY_TIME, Tracker};
 use shoal_runtime::observations::now_ns;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::cookies::CookieReadiness;
 use super::findings::Findings;
 use super::listeners::Listeners;
 use crate::dataplane::Routes;
@@ -24,6 +26,7 @@ pub(super) struct OutlierMonitor {
     pub(super) task_id: String,
     /// `None` for a forwarder.
     pub(super) listeners: Option<Listeners>,
+    pub(super) cookies: Option<CookieReadiness>,
     pub(super) peers: Peers,
     pub(super) measured: MeasuredTasks,
     pub(super) routes: watch::Receiver<Arc<Routes>>,
@@ -38,6 +41,7 @@ impl OutlierMonitor {
             None => Default::default(),
         };
         let (mut discovered, mut unfinished, mut clients) = (Reading::default(), 0, None);
+        let mut flood = FloodDetector::default();
         loop {
             let is_ejected = tracker.condition() == Some(Condition::Ejected);
             let (mut reading, closed) = self.read(epoch.elapsed(), &mut discovered, is_ejected);
@@ -50,6 +54,7 @@ impl OutlierMonitor {
                 tracker = Tracker::default();
             }
             tracker.observe(reading);
+            self.follow_flood(&mut flood, reading).await;
             for (client, event) in clients.iter().flat_map(ClientEvents::take) {
                 tracker.witness(client, event);
             }
@@ -69,8 +74,17 @@ impl OutlierMonitor {
                 let new = Findings { opened, closed, stalled, outlier, ..known.clone() };
                 std::mem::replace(known, new) != *known
             });
-            sleep(until_multiple_of(INTERVALS[usize::from(tracker.is_alert())])).await;
+            let is_alert = tracker.is_alert() || flood.is_alert();
+            sleep(until_multiple_of(INTERVALS[usize::from(is_alert)])).await;
         }
+    }
+
+    async fn follow_flood(&mut self, flood: &mut FloodDetector, reading: Reading) {
+        let Some(cookies) = &mut self.cookies else { return };
+        flood.observe(reading);
+        self.measured.note_flood(&self.task_id, |it| it.forged_rate = flood.rate());
+        let routes = self.routes.borrow().clone();
+        cookies.follow(&routes, &self.measured).await;
     }
 
     /// Also returns a published port that the task has closed.
@@ -142,6 +156,7 @@ impl OutlierMonitor {
 impl Drop for OutlierMonitor {
     fn drop(&mut self) {
         self.peers.share(&self.task_id, None);
+        self.measured.note_flood(&self.task_id, |it| *it = <_>::default());
     }
 }
 

@@ -43,10 +43,12 @@ impl ReadyCheck {
 
     /// The check of a forwarder's server.
     pub(super) fn of_server(task: &Task, server: Server) -> Option<Self> {
-        let check = Self::of(task, server.ip, None)?;
+        let mut check = Self::of(task, server.ip, None)?;
         let port = check.target.port();
         let is_target = server.port == Some(port)
             || server.targets(&task.ports).iter().any(|(_, target)| *target == u32::from(port));
+        check.prober.sends_proxy_header =
+            is_target && task.spec.as_ref().is_some_and(|it| it.proxy_protocol);
         // A closed target port refuses its clients by itself, and the others may still serve.
         let only_port = matches!(check.prober.probe.kind, ProbeKind::Tcp | ProbeKind::Udp);
         let refusals: &[_] = match only_port && is_target {

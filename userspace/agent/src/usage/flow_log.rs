@@ -2,6 +2,7 @@
 //!
 //! The kernel logs what any subscriber wants, and here each gets its own. Nobody is waited for: who
 //! reads too slowly is told how much was lost. Outlier detection reads it too, as [`ClientEvents`].
+//! The same thread takes the [flows that have ended](super::ended_flows).
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -9,18 +10,23 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use shoal_api::{FlowEvent, FlowsResponse};
-use shoal_routing::meter::{ConnectionEvent, FlowRecord, Meter, TaskKey};
+use shoal_api::{FlowEvent, FlowsResponse, Task};
+use shoal_routing::meter::{
+    Account, ConnectionEvent, FlowKey, FlowRecord, LOGS_ENDS, Meter, TaskKey,
+};
+use shoal_shim::logs::Receiver;
 use tokio::sync::{mpsc, watch};
 
+use super::access;
+use super::ended_flows::{AccessLog, EndedFlows};
 use super::readers::FlowFilter;
 use super::readers::Readers;
 use super::readers::{EventsByClient, Place, Subscriber};
 use super::tasks::MeasuredTasks;
 use crate::dataplane::Routes;
 
-/// Between two looks at the kernel's buffer.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Between two looks at the kernel's buffer: usually, and if only access logs read it.
+const POLL_INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
 /// Between two renewals of the kernel's lease, and two responses without events.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Events of one response, which makes 10,000 a second.
@@ -95,6 +101,13 @@ impl MeasuredTasks {
         events
     }
 
+    /// Begins to write a forwarder's access log.
+    pub(crate) fn open_access_log(&self, task: &Task, receiver: Receiver) -> AccessLog {
+        let sink = self.add_reader(|readers| readers.add_sink(self, task, receiver));
+        let sink = sink.inspect_err(|error| tracing::error!(%error, "cannot write an access log"));
+        AccessLog { tasks: self.clone(), task_id: task.id.clone(), sink: sink.ok() }
+    }
+
     fn add_reader<T>(&self, add: impl FnOnce(&mut Readers) -> T) -> Result<T, String> {
         let meter = self.meter.clone().ok_or("this node's data plane has no flow log")?;
         let mut readers = self.readers.lock();
@@ -111,6 +124,7 @@ impl MeasuredTasks {
     /// Until nobody listens any more.
     fn poll_log(&self, meter: &dyn Meter) {
         let (mut places, mut renewed) = (HashMap::new(), None);
+        let mut ended = EndedFlows::new();
         // What an earlier log has left.
         meter.take_flows();
         loop {
@@ -118,10 +132,12 @@ impl MeasuredTasks {
             let readers = guard.get_or_insert_default();
             readers.subscribers.retain(Subscriber::is_listening);
             readers.watchers.retain(|_, events| events.strong_count() > 0);
+            readers.sinks.retain(|_, sink| sink.strong_count() > 0);
             let (now, generation) = (Instant::now(), self.lock().generation);
             let is_due =
                 renewed.is_none_or(|(at, known)| now - at >= RENEW_INTERVAL || known != generation);
-            let is_unread = readers.subscribers.is_empty() && readers.watchers.is_empty();
+            let has_only_sinks = readers.subscribers.is_empty() && readers.watchers.is_empty();
+            let is_unread = has_only_sinks && readers.sinks.is_empty();
             if std::mem::take(&mut readers.has_new) || is_due || is_unread {
                 renewed = Some((now, generation));
                 if let Err(error) = meter.log_flows(&self.wanted(readers, &mut places, now)) {
@@ -134,12 +150,16 @@ impl MeasuredTasks {
                 return;
             }
             let (records, lost) = meter.take_flows();
+            let has_accounts = !readers.subscribers.is_empty() || !readers.sinks.is_empty();
+            let accounts =
+                has_accounts.then(|| ended.take(meter, readers, |it| places.contains_key(&it)));
+            let accounts = accounts.unwrap_or_default();
             for subscriber in &mut readers.subscribers {
-                subscriber.take(&records, lost, &places, now);
+                subscriber.take((&records, &accounts), lost, &places, now);
             }
             records.iter().for_each(|record| readers.tell_watcher(record));
             drop(guard);
-            std::thread::sleep(POLL_INTERVAL);
+            std::thread::sleep(POLL_INTERVALS[usize::from(has_only_sinks)]);
         }
     }
 
@@ -194,7 +214,7 @@ impl Subscriber {
     /// Sends it the records that it wants.
     fn take(
         &mut self,
-        records: &[FlowRecord],
+        (records, accounts): (&[FlowRecord], &[Account]),
         lost: u64,
         places: &HashMap<TaskKey, Place>,
         now: Instant,
@@ -211,21 +231,34 @@ impl Subscriber {
                 }
                 None => routes.frontends.at_virtual_ip(destination(record).ip())?,
             };
-            let is_wanted = self.filter.takes(record, event, service);
+            let is_wanted = self.filter.takes(&record.key, event.bit(), service);
             is_wanted.then_some((record, event, (service, place)))
         });
         let shown = wanted.by_ref().take(EVENTS_MAX);
-        let events = shown
-            .map(|(record, event, target)| self.event(record, event, target, &routes))
-            .collect();
-        let lost = lost + wanted.count() as u64;
+        let mut events = Vec::from_iter(shown.map(|(record, event, target)| {
+            self.event(record, word(event, target.1.is_some()), target, &routes)
+        }));
+        let mut ended = accounts.iter().filter_map(|account| {
+            let place = places.get(&TaskKey::of(&account.key))?;
+            self.filter.takes(&account.key, LOGS_ENDS, &place.service).then_some((account, place))
+        });
+        let shown = ended.by_ref().take(EVENTS_MAX);
+        events.extend(shown.map(|(account, place)| self.ended(account, place, &routes)));
+        let lost = lost + (wanted.count() + ended.count()) as u64;
         self.tell(events, lost, now);
+    }
+
+    fn ended(&self, account: &Account, place: &Place, routes: &Routes) -> FlowEvent {
+        let Account { key, flow, times_ms: [_, last], .. } = *account;
+        let record = FlowRecord { key, flow, time_ns: last * 1_000_000, ..FlowRecord::default() };
+        let event = self.event(&record, "ended", (&place.service, Some(place)), routes);
+        FlowEvent { access: Some(access::record(account)), ..event }
     }
 
     fn event(
         &self,
         record: &FlowRecord,
-        event: ConnectionEvent,
+        event: &str,
         (service, place): (&str, Option<&Place>),
         routes: &Routes,
     ) -> FlowEvent {
@@ -235,26 +268,17 @@ impl Subscriber {
             None if flow.node == routes.own => &*self.node_name,
             None => "",
         };
-        let event = match event {
-            ConnectionEvent::Attempted => "attempted",
-            ConnectionEvent::Accepted => "accepted",
-            ConnectionEvent::Refused if place.is_none() => "no-task",
-            ConnectionEvent::Refused => "refused",
-            ConnectionEvent::Closed => "closed",
-            ConnectionEvent::ClientReset => "client-reset",
-            ConnectionEvent::TaskReset => "task-reset",
-            ConnectionEvent::Stale => "stale",
-        };
         FlowEvent {
             time_ns,
             event: event.to_owned(),
             service: service.to_owned(),
             task: place.map(|it| it.name.clone()).unwrap_or_default(),
             task_id: place.map(|it| it.id.clone()).unwrap_or_default(),
-            client: SocketAddr::new(ip(key.client), u16::from_be(flow.client_port)).to_string(),
+            client: access::socket(key.client, flow.client_port).to_string(),
             destination: destination(record).to_string(),
             ingress_node: ingress_node.to_owned(),
             handshake_ns: u64::from(handshake_micros) * 1_000,
+            access: None,
         }
     }
 
@@ -270,8 +294,21 @@ impl Subscriber {
     }
 }
 
+const fn word(event: ConnectionEvent, has_task: bool) -> &'static str {
+    match event {
+        ConnectionEvent::Attempted => "attempted",
+        ConnectionEvent::Accepted => "accepted",
+        ConnectionEvent::Refused if !has_task => "no-task",
+        ConnectionEvent::Refused => "refused",
+        ConnectionEvent::Closed => "closed",
+        ConnectionEvent::ClientReset => "client-reset",
+        ConnectionEvent::TaskReset => "task-reset",
+        ConnectionEvent::Stale => "stale",
+    }
+}
+
 fn destination(FlowRecord { flow, .. }: &FlowRecord) -> SocketAddr {
-    SocketAddr::new(ip(flow.frontend), u16::from_be(flow.frontend_port))
+    access::socket(flow.frontend, flow.frontend_port)
 }
 
 fn ip(address: [u8; 16]) -> IpAddr {
@@ -285,13 +322,13 @@ impl FlowFilter {
         let failures = Refused.bit() | ClientReset.bit() | TaskReset.bit() | Stale.bit();
         match self.services.is_empty() || self.services.iter().any(|it| it == service) {
             true if self.failed => failures,
-            true => failures | Accepted.bit() | Closed.bit(),
+            true => failures | Accepted.bit() | Closed.bit() | LOGS_ENDS,
             false => 0,
         }
     }
 
-    fn takes(&self, record: &FlowRecord, event: ConnectionEvent, service: &str) -> bool {
-        self.events(service) & event.bit() != 0
-            && self.client.is_none_or(|network| network.contains(ip(record.key.client)))
+    fn takes(&self, flow: &FlowKey, event: u32, service: &str) -> bool {
+        self.events(service) & event != 0
+            && self.client.is_none_or(|network| network.contains(ip(flow.client)))
     }
 }

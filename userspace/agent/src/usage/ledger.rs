@@ -22,6 +22,8 @@ const LINGER: Duration = Duration::from_secs(5 * 60);
 pub struct ServiceFigures {
     /// Of the service.
     pub name: String,
+    /// If it is not empty, the figures are only those of this external backend.
+    pub backend: String,
     /// With those of tasks that have ended.
     pub totals: Totals,
     /// Connections.
@@ -30,7 +32,7 @@ pub struct ServiceFigures {
     pub memory_bytes: u64,
 }
 
-/// The accounts of all services, by name.
+/// The accounts of all services by name, and of their external backends.
 #[derive(Debug)]
 pub(super) struct Ledger {
     file: PathBuf,
@@ -62,17 +64,22 @@ impl Ledger {
             let saved = std::fs::read(&self.file).unwrap_or_default();
             serde_json::from_slice(&saved).unwrap_or_default()
         });
-        for Ended { id, service, totals } in state.ended.replace(Vec::new()).unwrap_or_default() {
-            let account = accounts.entry(service).or_default();
-            account.offset = account.offset.plus(totals);
-            account.tasks.remove(&id);
+        for ended in state.ended.replace(Vec::new()).unwrap_or_default() {
+            let Ended { id, accounts: names, totals } = ended;
+            for name in names {
+                let account = accounts.entry(name).or_default();
+                account.offset = account.offset.plus(totals);
+                account.tasks.remove(&id);
+            }
             self.is_saved = false;
         }
         let mut running = BTreeMap::<&str, Vec<(&String, &Measured)>>::new();
         for (id, task) in &state.running {
-            running.entry(&task.service).or_default().push((id, task));
-            if !accounts.contains_key(&task.service) {
-                accounts.insert(task.service.clone(), Account::default());
+            for name in &task.accounts {
+                running.entry(name).or_default().push((id, task));
+                if !accounts.contains_key(name) {
+                    accounts.insert(name.clone(), Account::default());
+                }
             }
         }
         let mut all = Vec::new();
@@ -81,7 +88,9 @@ impl Ledger {
             if tasks.iter().any(|(_, task)| task.is_unread) {
                 return true;
             }
-            let mut figures = ServiceFigures { name: name.clone(), ..ServiceFigures::default() };
+            let (name, backend) = name.split_once(' ').unwrap_or((name, ""));
+            let (name, backend) = (name.to_owned(), backend.to_owned());
+            let mut figures = ServiceFigures { name, backend, ..ServiceFigures::default() };
             for (_, task) in &tasks {
                 figures.totals = figures.totals.plus(task.totals);
                 figures.open += task.open;

@@ -4,7 +4,10 @@
 //! somebody asks, and on threads that may block.
 
 mod abandoned;
+mod access;
+mod access_log;
 mod drift;
+mod ended_flows;
 mod flow_log;
 mod host;
 mod ledger;
@@ -14,6 +17,7 @@ mod sampler;
 mod source;
 mod tasks;
 mod totals;
+mod traffic_report;
 
 pub(crate) use self::abandoned::sweep_flows;
 pub(crate) use self::flow_log::ClientEvents;
@@ -23,3 +27,4 @@ pub(crate) use self::report::report;
 pub use self::sampler::{Figures, Sampler};
 pub(crate) use self::tasks::MeasuredTasks;
 pub use self::totals::{Total, Totals};
+pub(crate) use self::traffic_report::report_traffic;

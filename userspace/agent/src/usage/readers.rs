@@ -11,6 +11,7 @@ use shoal_api::FlowsResponse;
 use shoal_routing::meter::{ConnectionEvent, TaskKey};
 use tokio::sync::{mpsc, watch};
 
+use super::access_log::Sink;
 use crate::dataplane::Routes;
 
 /// Which connections somebody wants.
@@ -33,6 +34,8 @@ pub(super) struct Readers {
     pub(super) subscribers: Vec<Subscriber>,
     /// The [`ClientEvents`], under each key of their tasks.
     pub(super) watchers: BTreeMap<TaskKey, Weak<Mutex<EventsByClient>>>,
+    /// The access logs, under each key of their forwarders.
+    pub(super) sinks: BTreeMap<TaskKey, Weak<Sink>>,
     /// The kernel does not log for one of them yet.
     pub(super) has_new: bool,
 }

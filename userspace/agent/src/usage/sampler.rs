@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -51,6 +52,8 @@ pub struct Figures {
     pub reasons: Vec<(Reason, Counter)>,
     /// At most a minute old.
     pub occupancy: Option<Occupancy>,
+    /// The flows that are missing from access logs.
+    pub unlogged: u64,
 }
 
 #[derive(Debug)]
@@ -120,7 +123,10 @@ impl Sampler {
                 }
                 let meter = tasks.meter.as_deref();
                 let (reasons, occupancy) = (reasons(meter), state.occupancy(meter, now));
-                Figures { services, ingress: ingress.into_iter().collect(), reasons, occupancy }
+                let in_kernel = meter.and_then(|it| it.reason(Reason::ExternalUnlogged));
+                let unlogged = tasks.unlogged.load(Relaxed) + in_kernel.unwrap_or_default().packets;
+                let ingress = ingress.into_iter().collect();
+                Figures { services, ingress, reasons, occupancy, unlogged }
             })
             .await
         })
@@ -153,7 +159,7 @@ impl Sampler {
             let mut state = state.lock();
             let now = Instant::now();
             state.read_cost = host::cpu_time_of(|| {
-                tasks.read();
+                tasks.read_where(|_| true);
                 tasks.meter.iter().for_each(|meter| state.read_ingress(&**meter, &owners, now));
             });
             then(&mut state, &tasks, now)

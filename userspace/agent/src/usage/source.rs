@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Read as _;
 use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -134,7 +135,11 @@ impl Source {
         if self.is_forwarder || !self.has_network || translates {
             return None;
         }
-        SockDiag::open(&File::open(self.process.join("ns/net")).ok()?.into()).ok()
+        SockDiag::open(&self.netns().ok()?).ok()
+    }
+
+    pub(super) fn netns(&self) -> std::io::Result<OwnedFd> {
+        File::open(self.process.join("ns/net")).map(OwnedFd::from)
     }
 
     fn forwarded(&self, meter: Option<&dyn Meter>) -> impl Iterator<Item = Forwarded> {

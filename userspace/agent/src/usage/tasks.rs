@@ -1,8 +1,10 @@
 //! The tasks that are measured, each with its latest reading. Their loops add and remove them.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -24,6 +26,17 @@ pub(crate) struct MeasuredTasks {
     pub(crate) is_table_full: watch::Sender<bool>,
     /// Those of the flow log; `None` while no thread polls it.
     pub(super) readers: Arc<Mutex<Option<Readers>>>,
+    /// By task id, where it is not the default.
+    pub(super) floods: watch::Sender<BTreeMap<String, Flood>>,
+    /// The lines that access logs had no room for.
+    pub(super) unlogged: Arc<AtomicU64>,
+}
+
+/// A task's part in a SYN flood, as [`TaskLoad`](shoal_api::TaskLoad) has it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Flood {
+    pub(crate) forged_rate: u64,
+    pub(crate) cookie_key: u64,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +53,9 @@ pub(super) struct State {
 pub(super) struct Measured {
     pub(super) name: String,
     pub(super) service: String,
+    pub(super) service_id: String,
+    /// Its accounts in the ledger.
+    pub(super) accounts: Vec<String>,
     /// `None` until a task of an earlier daemon is known to be still there.
     pub(super) source: Option<Arc<Source>>,
     pub(super) totals: Totals,
@@ -56,7 +72,7 @@ pub(super) struct Measured {
 #[derive(Debug)]
 pub(super) struct Ended {
     pub(super) id: String,
-    pub(super) service: String,
+    pub(super) accounts: Vec<String>,
     pub(super) totals: Totals,
 }
 
@@ -87,9 +103,13 @@ impl MeasuredTasks {
         let (name, service) = (task.name(), task.service_name.clone());
         let (totals, open, memory_bytes, drift) = Default::default();
         let is_unread = reported.is_none();
+        // No service's name has a space.
+        let of_backend = task.external_backend().map(|backend| format!("{service} {backend}"));
         let measured = Measured {
             name,
+            accounts: [service.clone()].into_iter().chain(of_backend).collect(),
             service,
+            service_id: task.service_id.clone(),
             source,
             totals,
             open,
@@ -110,6 +130,22 @@ impl MeasuredTasks {
         }
     }
 
+    /// Changes what the leader is told of a task's part in a SYN flood.
+    pub(crate) fn note_flood(&self, task_id: &str, edit: impl FnOnce(&mut Flood)) {
+        self.floods.send_if_modified(|floods| {
+            let old = floods.remove(task_id).unwrap_or_default();
+            let mut new = old;
+            edit(&mut new);
+            floods.extend((new != Flood::default()).then(|| (task_id.to_owned(), new)));
+            new != old
+        });
+    }
+
+    /// A task's network namespace.
+    pub(crate) fn netns(&self, task_id: &str) -> io::Result<OwnedFd> {
+        self.source(task_id).ok_or(io::ErrorKind::NotFound)?.netns()
+    }
+
     /// The task has ended, and its interfaces are still there.
     pub(crate) fn end(&self, task_id: &str) {
         let mut state = self.state.lock();
@@ -117,7 +153,7 @@ impl MeasuredTasks {
         state.generation += 1;
         if let Some((ended, source)) = state.ended.as_mut().zip(task.source) {
             let totals = task.totals.updated(source.lasting(self.meter.as_deref()));
-            ended.push(Ended { id: task_id.to_owned(), service: task.service, totals });
+            ended.push(Ended { id: task_id.to_owned(), accounts: task.accounts, totals });
             // Nobody scrapes any more. The ledger starts these services anew if somebody does.
             if ended.len() > ENDED_MAX {
                 state.ended = None;
@@ -191,9 +227,11 @@ impl MeasuredTasks {
         tokio::task::spawn_blocking(calls).await.unwrap_or_default()
     }
 
-    /// Reads all tasks. Their loops can go on meanwhile.
-    pub(super) fn read(&self) {
-        let source = |(id, task): (&String, &Measured)| Some((id.clone(), task.source.clone()?));
+    /// Reads the tasks with the wanted ids. Their loops can go on meanwhile.
+    pub(super) fn read_where(&self, is_wanted: impl Fn(&str) -> bool) {
+        let source = |(id, task): (&String, &Measured)| {
+            task.source.clone().filter(|_| is_wanted(id)).map(|source| (id.clone(), source))
+        };
         let sources: Vec<_> = self.state.lock().running.iter().filter_map(source).collect();
         let read = |(id, source): (String, Arc<Source>)| (id, source.read(self.meter.as_deref()));
         let readings: Vec<_> = sources.into_iter().map(read).collect();

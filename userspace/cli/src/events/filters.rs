@@ -9,7 +9,8 @@ const KEYS: &[&str] = &[
     "volume",
 ];
 const TYPES: &[&str] = &["service", "node", "network", "secret", "config", "task", "volume"];
-const ACTIONS: &[&str] = &["create", "update", "remove", "empty", "outdated", "move", "release"];
+const ACTIONS: &[&str] =
+    &["create", "update", "remove", "empty", "outdated", "move", "release", "flood"];
 const SCOPES: &[&str] = &["swarm", "local"];
 
 /// What the user wants to see.

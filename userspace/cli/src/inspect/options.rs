@@ -64,6 +64,10 @@ objects! {
         pub backends: Vec<Backend>,
         #[serde(skip_serializing_if = "Option::is_none")]
         pub on_unready: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub access_log: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub balance: Option<String>,
     }
 
     pub struct Backend {
@@ -71,6 +75,8 @@ objects! {
         pub weight: u32,
         #[serde(skip_serializing_if = "Option::is_none")]
         pub standby: Option<u32>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub proxy: Option<String>,
     }
 
     pub struct Placement {
@@ -99,6 +105,7 @@ impl From<&ServiceSpec> for ServiceOptions {
             address: it.address.clone(),
             weight: it.weight,
             standby: Some(it.standby).filter(|it| *it != 0),
+            proxy: it.proxy_protocol.then(|| "v2".to_owned()),
         };
         Self {
             schedule: spec.schedule.as_ref().map(|it| Schedule {
@@ -121,6 +128,8 @@ impl From<&ServiceSpec> for ServiceOptions {
                 outlier_ejection: !it.no_outlier_ejection,
                 backends: it.backends.iter().map(backend).collect(),
                 on_unready: it.resets_unready.then(|| "reset".to_owned()),
+                access_log: Some(it.access_log.clone()).filter(|it| !it.is_empty()),
+                balance: it.by_connections.then(|| "connections".to_owned()),
             }),
         }
     }

@@ -32,8 +32,9 @@ pub struct Args {
     flags: Flags,
     #[command(flatten)]
     given: lists::Given,
-    /// Add an external backend, a server outside the cluster: HOST[:PORT][,weight=N][,standby=N],
-    /// where a task's weight is 100. The service then needs no image. Repeatable.
+    /// Add an external backend, a server outside the cluster:
+    /// HOST[:PORT][,weight=N][,standby=N][,proxy=v2], where a task's weight is 100. The service
+    /// then needs no image. Repeatable.
     #[arg(long, value_name = "BACKEND")]
     backend: Vec<ExternalBackend>,
     /// Read environment variables from a file, one NAME[=VALUE] per line.

@@ -11,7 +11,7 @@ const HEADINGS: [(&str, &str); 10] = [
     ),
     ("Files and volumes", "config mount secret"),
     ("Ports and networks", "dns endpoint- host network publish"),
-    ("Load balancing", "affinity backend outlier- prefer slow-"),
+    ("Load balancing", "access-log affinity backend balance outlier- prefer slow-"),
     ("Filtering", "allow- deny- limit-client-rate limit-rate"),
     ("Health and readiness", "health- no-healthcheck ready on-unready restart-"),
     (

@@ -117,7 +117,7 @@ pub async fn run(client: &Client, verb: Verb) -> anyhow::Result<()> {
                 let stopped = stopped.filter(|name| tasks.iter().all(|it| it.name() != *name));
                 let notes =
                     Vec::from_iter(placeless.chain(stopped.map(|it| format!("{it} is stopped"))));
-                say(&task::show(tasks, &nodes, &services, &list)?);
+                say(&task::show_by_backend(tasks, &nodes, &services, &list)?);
                 for note in notes {
                     eprintln!("{note}");
                 }

@@ -136,11 +136,14 @@ fn balancing(out: &mut String, policy: &Balancing) -> Result {
         ("Canary Max Failures", policy.canary_max_failures.map(percent)),
         ("Outlier Ejection", (!policy.outlier_ejection).then(|| "off".to_owned())),
         ("On Unready", policy.on_unready.clone()),
+        ("Access Log", policy.access_log.clone()),
+        ("Balance", policy.balance.clone()),
     ];
     let line = |(name, value): (&str, Option<String>)| Some(format!("{name}:\t{}", value?));
     let backends = policy.backends.iter().map(|it| {
         let standby = it.standby.map(|number| format!(", standby {number}")).unwrap_or_default();
-        format!("Backend:\t{}, weight {}{standby}", it.address, it.weight)
+        let proxy = it.proxy.as_ref().map(|it| format!(", PROXY {it}")).unwrap_or_default();
+        format!("Backend:\t{}, weight {}{standby}{proxy}", it.address, it.weight)
     });
     section(out, "Balancing", lines.into_iter().filter_map(line).chain(backends))
 }

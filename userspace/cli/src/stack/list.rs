@@ -63,7 +63,7 @@ pub async fn tasks(client: &Client, list: &task::List, stack: &str) -> Result<()
     let ids: Vec<&str> = own.map(|service| service.id.as_str()).collect();
     ensure!(!ids.is_empty(), "nothing found in stack: {stack}");
     let (tasks, nodes) = (client.tasks_and_forwarders(&ids, &[]).await?, client.nodes().await?);
-    say(&task::show(tasks, &nodes, &services, list)?);
+    say(&task::show_by_backend(tasks, &nodes, &services, list)?);
     Ok(())
 }
 

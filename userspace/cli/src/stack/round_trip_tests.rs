@@ -295,6 +295,7 @@ fn task() -> TaskSpec {
         // Docker's JSON has it only as labels.
         readiness: None,
         external_backend: String::new(),
+        proxy_protocol: false,
     }
 }
 
@@ -382,6 +383,7 @@ fn every_field_is_set() {
         "task.engine_networks",
         "task.external_backend",
         "task.placement.platforms",
+        "task.proxy_protocol",
         "task.readiness",
     ];
     assert_eq!(Vec::from_iter(is_set.keys()), unset);

@@ -1,5 +1,6 @@
 //! `shoal task`, and the table of tasks that `service ps` and `node ps` print too.
 
+mod backends;
 mod drain;
 mod slot;
 
@@ -157,19 +158,42 @@ fn sort(tasks: &mut [Task]) {
 /// # Errors
 /// A filter that there is not.
 pub fn show(
-    mut tasks: Vec<Task>,
+    tasks: Vec<Task>,
     nodes: &[Node],
     services: &[Service],
     list: &List,
 ) -> anyhow::Result<String> {
+    let names = Names::new(nodes, services, list.no_resolve);
+    Ok(render(wanted(tasks, &names, list)?, &names, list, now_ns()))
+}
+
+/// The same, but a table has one row for each external backend. Programs get each forwarder.
+///
+/// # Errors
+/// As above.
+pub fn show_by_backend(
+    tasks: Vec<Task>,
+    nodes: &[Node],
+    services: &[Service],
+    list: &List,
+) -> anyhow::Result<String> {
+    if list.output.quiet || list.output.format != Format::Table {
+        return show(tasks, nodes, services, list);
+    }
+    let names = Names::new(nodes, services, list.no_resolve);
+    let mut tasks = wanted(tasks, &names, list)?;
+    let merged = backends::merge(&mut tasks, |it| names.node(it).to_owned());
+    Ok(render(tasks, &Names { merged: Some(&merged), ..names }, list, now_ns()))
+}
+
+fn wanted(mut tasks: Vec<Task>, names: &Names<'_>, list: &List) -> anyhow::Result<Vec<Task>> {
     let filters = Filters::new(&list.filter, FILTERS)?;
     if let Some(state) = filters.values("desired-state").find(|state| !is_state(state)) {
         anyhow::bail!("Invalid desired-state filter: '{state}'");
     }
-    let names = Names::new(nodes, services, list.no_resolve);
-    tasks.retain(|task| is_wanted(task, &filters, &names));
-    name_silent_nodes(&mut tasks, &names);
-    Ok(render(tasks, &names, list, now_ns()))
+    tasks.retain(|task| is_wanted(task, &filters, names));
+    name_silent_nodes(&mut tasks, names);
+    Ok(tasks)
 }
 
 /// Says of tasks that wait for a silent node that their state is only the last one known.
@@ -200,6 +224,8 @@ struct Names<'a> {
     nodes: BTreeMap<&'a str, &'a Node>,
     services: BTreeMap<&'a str, &'a Service>,
     no_resolve: bool,
+    /// By the id of each forwarder that stands for all of its backend.
+    merged: Option<&'a BTreeMap<String, backends::Merged>>,
 }
 
 impl<'a> Names<'a> {
@@ -208,6 +234,7 @@ impl<'a> Names<'a> {
             nodes: nodes.iter().map(|node| (node.id.as_str(), node)).collect(),
             services: services.iter().map(|service| (service.id.as_str(), service)).collect(),
             no_resolve,
+            merged: None,
         }
     }
 
@@ -272,10 +299,11 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
         let service = names.services.get(task.service_id.as_str());
         let is_canary = service.is_some_and(|service| service.is_canary(task));
         let is_stopped = !is_older && service.is_some_and(|it| it.is_slot_stopped(task.slot));
+        let merged = names.merged.and_then(|it| it.get(&task.id));
         let marks = [
             is_canary.then_some("canary"),
             is_stopped.then_some("stopped"),
-            task.traffic(),
+            merged.map_or_else(|| task.traffic(), |it| it.traffic.as_deref()),
             status.nat64.then_some("NAT64"),
             status.nat46.then_some("NAT46"),
         ];
@@ -289,7 +317,7 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
                 true => "(external)".to_owned(),
                 false => container.map(|spec| without_digest(&spec.image)).unwrap_or_default(),
             },
-            names.node(task).to_owned(),
+            merged.map_or_else(|| names.node(task), |it| &it.nodes).to_owned(),
             capitalized(task.desired_state().word()),
             format!("{state} {}{mark}", ago(status.timestamp_ns, now_ns)),
             error(&status.err, list.no_trunc),

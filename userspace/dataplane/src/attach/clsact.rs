@@ -62,6 +62,13 @@ pub(crate) fn attach_clsact_at(
 
 /// Removes our clsact filter, if there is one.
 pub(crate) fn detach_clsact((interface, side): (u32, TcAttachType), handle: TcHandle) {
-    let held = SchedClassifierLink::attached(interface, side.into(), PRIORITY, handle, None);
-    drop(held);
+    detach_clsact_at((interface, side), (PRIORITY, handle));
+}
+
+/// The same for one of several filters of ours.
+pub(crate) fn detach_clsact_at(
+    (interface, side): (u32, TcAttachType),
+    (priority, handle): (u16, TcHandle),
+) {
+    drop(SchedClassifierLink::attached(interface, side.into(), priority, handle, None));
 }

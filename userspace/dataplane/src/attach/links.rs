@@ -12,7 +12,7 @@ use aya::programs::links::{FdLink, PinnedLink};
 use aya::programs::tc::{SchedClassifierLink, TcAttach, TcHandle};
 use aya::programs::{LinkOrder, ProgramFd, SchedClassifier, TcAttachType};
 use shoal_datapath::abi::maps::{STAGES, XDP_STAGE};
-use shoal_datapath::abi::{programs, tail_calls};
+use shoal_datapath::abi::{XDP_STAGES, programs, tail_calls};
 use shoal_routing::driver::TcHook;
 use tracing::{debug, info};
 
@@ -122,7 +122,7 @@ impl Links {
     fn put_stages_of(&mut self, group: Group) -> Result<(), Error> {
         self.programs.load(&[group])?;
         let stages = tail_calls().map(|(index, name)| (STAGES, index, name));
-        let stages = stages.chain([(XDP_STAGE, 0, programs::GENERAL_XDP)]);
+        let stages = stages.chain((0..).zip(XDP_STAGES).map(|(at, name)| (XDP_STAGE, at, name)));
         for (array, index, name) in stages.filter(|(.., name)| Group::of_program(name) == group) {
             let mut map: ProgramArray<MapData> = maps::open_in(&self.hooks.pins.maps(), array)?;
             map.set(index, self.program(name)?, 0).map_err(maps::failed(array))?;

@@ -1,5 +1,6 @@
 //! Attaches the programs to NICs, with TC and XDP.
 
+pub(crate) mod accept;
 pub(crate) mod clsact;
 pub(crate) mod links;
 pub(crate) mod offloads;

@@ -39,7 +39,7 @@ const REDIRECT: Pair = [
     ("steer_in_tc", TcAttachType::Ingress, PRIORITY + 1),
 ];
 
-type Cause = Box<dyn StdError + Send + Sync>;
+pub(super) type Cause = Box<dyn StdError + Send + Sync>;
 
 pub(crate) struct Steerer {
     pins: PathBuf,
@@ -115,6 +115,9 @@ fn load(loader: &mut EbpfLoader<'_>, pair: Pair) -> Result<Ebpf, Cause> {
     Ok(ebpf)
 }
 
-fn program<'e>(ebpf: &'e mut Ebpf, name: &'static str) -> Result<&'e mut SchedClassifier, Cause> {
+pub(super) fn program<'e>(
+    ebpf: &'e mut Ebpf,
+    name: &'static str,
+) -> Result<&'e mut SchedClassifier, Cause> {
     Ok(ebpf.program_mut(name).ok_or(Error::Object { what: "program", name })?.try_into()?)
 }

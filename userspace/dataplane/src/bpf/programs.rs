@@ -12,7 +12,7 @@ use aya::maps::MapInfo;
 use aya::programs::{Program, ProgramError, ProgramInfo, SchedClassifier, Xdp};
 use aya_obj::programs::XdpAttachType;
 use rustix::process::{getpriority_process, setpriority_process};
-use shoal_datapath::abi::{Stage, maps, programs};
+use shoal_datapath::abi::{Stage, XDP_STAGES, maps, programs};
 use tracing::warn;
 
 use crate::bpf::pins::Pins;
@@ -25,7 +25,8 @@ const DIGEST: &str = env!("SHOAL_OBJECT_DIGEST");
 const CONSTANTS: &str = ".rodata";
 
 /// Programs that are loaded together. A packet reaches those of an optional group only after the
-/// daemon has attached that group's hook or, for `External`, has written a forwarder.
+/// daemon has attached that group's hook or, for `External`, has written a forwarder. For
+/// `Cookies`, it must have written a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Group {
     /// Every node needs these.
@@ -36,19 +37,31 @@ pub(crate) enum Group {
     Overlay,
     /// These forward to external backends.
     External,
+    /// These answer SYN floods.
+    Cookies,
 }
 
 impl Group {
-    pub(crate) const ALL: [Self; 4] = [Self::Core, Self::Xdp, Self::Overlay, Self::External];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Core, Self::Xdp, Self::Overlay, Self::External, Self::Cookies];
 
     pub(crate) fn of_program(name: &str) -> Self {
         let is_named = |stage: &&Stage| stage.programs().iter().any(|(_, it)| *it == name);
         match (name, Stage::ALL.iter().find(is_named)) {
-            (programs::INGRESS_XDP | programs::GENERAL_XDP, _) => Self::Xdp,
+            _ if name == programs::INGRESS_XDP || XDP_STAGES.contains(&name) => Self::Xdp,
+            (_, Some(Stage::Challenge | Stage::Admit)) => Self::Cookies,
             (programs::OVERLAY_TC, _) | (_, Some(Stage::Overlay)) => Self::Overlay,
-            (_, Some(Stage::ToServer | Stage::Bind | Stage::FromServer | Stage::Forwarder)) => {
-                Self::External
-            }
+            (
+                _,
+                Some(
+                    Stage::ToServer
+                    | Stage::Bind
+                    | Stage::FromServer
+                    | Stage::Forwarder
+                    | Stage::SpliceUp
+                    | Stage::SpliceDown,
+                ),
+            ) => Self::External,
             _ => Self::Core,
         }
     }

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use aya::maps::{HashMap, IterableMap as _, MapData};
-use shoal_datapath::abi::{BINDINGS_MAX, Binding, FlowKey, OPEN, SnatKey, TaskKey, maps};
+use aya::maps::{HashMap, IterableMap as _, MapData, MapError};
+use shoal_datapath::abi::{BINDINGS_MAX, Binding, FlowKey, OPEN, SnatKey, Splice, TaskKey, maps};
 use shoal_datapath::external::is_of;
 use shoal_datapath::wire::protocol::TCP;
 
@@ -16,16 +16,18 @@ use crate::bpf_maps::inner_maps::LazyHash;
 use crate::bpf_maps::maps::{io_failed, remove};
 use crate::error::Error;
 
-/// `BINDINGS` and `BINDING_KEYS`.
+/// `BINDINGS`, `BINDING_KEYS` and `SPLICES`.
 pub(crate) struct Bindings {
     by_port: LazyHash<SnatKey, Binding>,
     by_flow: LazyHash<FlowKey, SnatKey>,
+    splices: LazyHash<FlowKey, Splice>,
 }
 
-/// Handles of its own to both, for another thread.
+/// Handles of its own to them, for another thread.
 pub(crate) struct Sweep {
     by_port: HashMap<MapData, SnatKey, Binding>,
     by_flow: HashMap<MapData, FlowKey, SnatKey>,
+    splices: Option<HashMap<MapData, FlowKey, Splice>>,
     /// How many bindings the last run saw.
     seen: u32,
 }
@@ -50,6 +52,7 @@ impl Bindings {
         Ok(Self {
             by_port: LazyHash::take_over(dir, maps::BINDINGS)?,
             by_flow: LazyHash::take_over(dir, maps::BINDING_KEYS)?,
+            splices: LazyHash::take_over(dir, maps::SPLICES)?,
         })
     }
 
@@ -59,9 +62,15 @@ impl Bindings {
         self.by_flow.provide(BINDINGS_MAX)
     }
 
+    /// Creates the table for connections with a PROXY header or a cookie, unless it exists.
+    pub(crate) fn provide_splices(&mut self) -> Result<(), Error> {
+        self.splices.provide(BINDINGS_MAX)
+    }
+
     /// `None` on a node that has never had a forwarder.
     pub(crate) fn sweep(&self) -> Option<Sweep> {
-        Some(Sweep { by_port: self.by_port.reopen()?, by_flow: self.by_flow.reopen()?, seen: 0 })
+        let (by_port, by_flow) = (self.by_port.reopen()?, self.by_flow.reopen()?);
+        Some(Sweep { by_port, by_flow, splices: self.splices.reopen(), seen: 0 })
     }
 }
 
@@ -145,7 +154,24 @@ impl Sweep {
                 remove(&mut self.by_port, &key, maps::BINDINGS)?;
             }
         }
+        self.remove_unbound_splices()?;
         Ok(Census { open, busiest: by_server.into_values().max().unwrap_or(0) })
+    }
+
+    fn remove_unbound_splices(&mut self) -> Result<(), Error> {
+        let Some(splices) = &mut self.splices else { return Ok(()) };
+        let is_unbound =
+            |flow: &FlowKey| matches!(self.by_flow.get(flow, 0), Err(MapError::KeyNotFound));
+        let mut unbound = Vec::new();
+        sys::walk_hash::<FlowKey, Splice>(splices.map().fd().as_fd(), |flows, _| {
+            unbound.extend(flows.iter().copied().filter(is_unbound));
+        })
+        .map_err(io_failed(maps::SPLICES))?;
+        // After a cookie, the splice is stored a moment before its binding.
+        unbound
+            .into_iter()
+            .filter(is_unbound)
+            .try_for_each(|it| remove(splices, &it, maps::SPLICES))
     }
 }
 

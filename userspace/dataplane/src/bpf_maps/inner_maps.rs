@@ -29,15 +29,15 @@ fn pin(dir: &Path, name: &str, index: u32) -> PathBuf {
 }
 
 /// An array of maps, and its inner maps by index.
-struct Outer<M> {
+pub(super) struct Outer<M> {
     name: &'static str,
     dir: PathBuf,
     map: MapData,
-    inner: BTreeMap<u32, M>,
+    pub(super) inner: BTreeMap<u32, M>,
 }
 
 impl<M: TryFrom<Map, Error = MapError>> Outer<M> {
-    fn open(dir: &Path, name: &'static str) -> Result<Self, Error> {
+    pub(super) fn open(dir: &Path, name: &'static str) -> Result<Self, Error> {
         let map = MapData::from_pin(dir.join(name)).map_err(failed(name))?;
         let mut inner = BTreeMap::new();
         for index in 0..map.info().map_err(failed(name))?.max_entries() {
@@ -49,7 +49,7 @@ impl<M: TryFrom<Map, Error = MapError>> Outer<M> {
     }
 
     /// Gives programs the pinned maps: the last daemon may have been killed in [`Self::put`].
-    fn take_over(dir: &Path, name: &'static str) -> Result<Self, Error> {
+    pub(super) fn take_over(dir: &Path, name: &'static str) -> Result<Self, Error> {
         let outer = Self::open(dir, name)?;
         let pinned = outer.inner.keys().map(|index| MapData::from_pin(pin(dir, name, *index)));
         let pinned = pinned.collect::<Result<Vec<_>, _>>().map_err(failed(name))?;
@@ -61,8 +61,17 @@ impl<M: TryFrom<Map, Error = MapError>> Outer<M> {
         Ok(outer)
     }
 
+    /// An inner map that is never replaced, also if it was created through another handle.
+    pub(super) fn find(&mut self, index: u32) -> Result<Option<&mut M>, Error> {
+        let path = pin(&self.dir, self.name, index);
+        if !self.inner.contains_key(&index) && path.exists() {
+            self.inner.insert(index, open(&path, self.name)?);
+        }
+        Ok(self.inner.get_mut(&index))
+    }
+
     /// Pins an inner map in place of any other, and gives it to programs.
-    fn put(&mut self, index: u32, map: &MapData) -> Result<(), Error> {
+    pub(super) fn put(&mut self, index: u32, map: &MapData) -> Result<(), Error> {
         let (name, new) = (self.name, self.dir.join(format!("{}_NEW", self.name)));
         // A daemon that was killed may have left one.
         let _ = fs::remove_file(&new);
@@ -185,12 +194,8 @@ impl ServiceReader {
 
     /// Packets and bytes that clients sent to a service through this node.
     pub(crate) fn read(&mut self, service: u16) -> Result<(u64, u64), Error> {
-        let Outer { name, dir, inner, .. } = &mut self.0;
         let (index, at) = (u32::from(service) / SERVICES_PAGE, u32::from(service) % SERVICES_PAGE);
-        if !inner.contains_key(&index) && pin(dir, name, index).exists() {
-            inner.insert(index, open(&pin(dir, name, index), name)?);
-        }
-        inner.get(&index).map_or(Ok((0, 0)), |page| sum(page, at, name))
+        self.0.find(index)?.map_or(Ok((0, 0)), |page| sum(page, at, maps::SERVICES))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The [`Meter`] of the pinned maps: connection counters, occupancy and the flow log.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap as StdHashMap, HashSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -12,8 +13,9 @@ use aya::maps::{
 };
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    Config, Connections, Counter, Counters, ENDPOINTS_MAX, Endpoint, EndpointKey, FLOW_LOG_BYTES,
-    FlowKey, FlowLogState, FlowRecord, SNAT_PORT_MIN, SnatEntry, SnatKey, TaskKey, maps,
+    Account, Config, Connections, Counter, Counters, ENDPOINTS_MAX, Endpoint, EndpointKey,
+    FLOW_LOG_BYTES, FlowKey, FlowLogState, FlowRecord, HAS_ACCESS_LOG, LOGS_ENDS, SNAT_PORT_MIN,
+    SnatEntry, SnatKey, TaskKey, maps,
 };
 use shoal_datapath::external::binding_ports;
 use shoal_datapath::{Reason, holds_port};
@@ -22,8 +24,10 @@ use tracing::{debug, warn};
 
 use crate::bpf::sys;
 use crate::bpf_maps::aborts;
+use crate::bpf_maps::accounts::Accounts;
 use crate::bpf_maps::binding_ports::{Activity, BindingPorts};
 use crate::bpf_maps::bindings::{Census, Sweep, bound_flows, connected_forwarders};
+use crate::bpf_maps::cookies::CookieTable;
 use crate::bpf_maps::flow_sweep::FlowSweep;
 use crate::bpf_maps::flow_table::FlowTable;
 use crate::bpf_maps::forwarders::Forwarders;
@@ -48,6 +52,8 @@ pub(crate) struct MapMeter {
     snat: [HashMap<MapData, SnatKey, SnatEntry>; 2],
     log: Mutex<FlowLog>,
     forwarders: Forwarders,
+    pub(crate) accounts: Accounts,
+    cookies: Mutex<CookieTable>,
     unreachable: Mutex<HashMap<MapData, TaskKey, u16>>,
     /// As of the last sweep of the bindings: [`Forwarded::vanished`], and [`Census::busiest`].
     swept: Mutex<(BTreeMap<TaskKey, u64>, u64)>,
@@ -92,6 +98,8 @@ impl MapMeter {
             snat: [map!(SNAT), map!(SNAT_UNANSWERED)],
             log: Mutex::new(FlowLog { records, tasks, state, lost: 0 }),
             forwarders: Forwarders::open(dir)?,
+            accounts: Accounts::new(dir),
+            cookies: Mutex::new(CookieTable::open(dir)?),
             unreachable: Mutex::new(map!(UNREACHABLE)),
             swept: Mutex::default(),
             sweeping: Mutex::default(),
@@ -104,11 +112,41 @@ impl MapMeter {
     /// Removes expired bindings, and keeps the counts of the others.
     pub(crate) fn sweep_bindings(&self, mut sweep: Sweep) {
         let Some(_alone) = self.sweeping.try_lock() else { return };
+        let expired = self.log.lock().end_if_expired();
+        if let Err(error) = expired.and_then(|()| self.discard_unread_accounts()) {
+            warn!(%error, "cannot remove the accounts that nobody logs");
+        }
         self.sweep_once(&mut sweep);
         while sweep.is_busy() {
             std::thread::sleep(Duration::from_secs(2));
             self.sweep_once(&mut sweep);
         }
+    }
+
+    /// Removes the accounts of the forwarders that have no access log and are not watched.
+    fn discard_unread_accounts(&self) -> Result<(), Error> {
+        // Held, so that nobody begins to watch a forwarder that was found to be unread.
+        let log = self.log.lock();
+        let has_log = |task: TaskKey| {
+            let key = EndpointKey { mac: self.forwarders.get(task)?.mac, pad: [0; 2] };
+            Some(self.endpoints.get(&key, 0).ok()?.flags & HAS_ACCESS_LOG != 0)
+        };
+        let is_read = |task| log.logs_ends(task) || has_log(task) == Some(true);
+        let known = RefCell::new(BTreeMap::new());
+        let is_unread = |task| !*known.borrow_mut().entry(task).or_insert_with(|| is_read(task));
+        self.accounts.take_all(is_unread).map(drop)
+    }
+
+    fn follow(&self, tasks: &BTreeMap<TaskKey, u32>) -> Result<(), Error> {
+        let has_accounts = |(task, events): (&TaskKey, &u32)| {
+            events & LOGS_ENDS != 0 && self.forwarders.get(*task).is_some()
+        };
+        if tasks.iter().any(has_accounts) {
+            self.accounts.provide()?;
+        }
+        // An account that has missed packets would be wrong if it were watched again.
+        let ends_accounts = self.log.lock().follow(tasks)?;
+        if ends_accounts { self.discard_unread_accounts() } else { Ok(()) }
     }
 
     fn sweep_once(&self, sweep: &mut Sweep) {
@@ -270,14 +308,12 @@ impl Meter for MapMeter {
     }
 
     fn log_flows(&self, tasks: &BTreeMap<TaskKey, u32>) -> Result<(), String> {
-        self.log.lock().follow(tasks).map_err(|error| error.to_string())
+        self.follow(tasks).map_err(|error| error.to_string())
     }
 
     fn take_flows(&self) -> (Vec<FlowRecord>, u64) {
         let mut log = self.log.lock();
-        let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
-        let boot = u64::try_from(wall).unwrap_or_default().saturating_sub(sys::uptime_ns());
-        let mut records = Vec::new();
+        let (boot, mut records) = (boot_ns(), Vec::new());
         // No more than the buffer holds: programs may write as fast as this reads.
         for _ in 0..FLOW_LOG_BYTES as usize / size_of::<FlowRecord>() {
             let Some(item) = log.records.next() else { break };
@@ -289,10 +325,55 @@ impl Meter for MapMeter {
         let new = lost.wrapping_sub(std::mem::replace(&mut log.lost, lost)).cast_signed();
         (records, new.try_into().unwrap_or(0))
     }
+
+    fn take_ended(&self, max: usize, is_wanted: &dyn Fn(TaskKey) -> bool) -> Vec<Account> {
+        dated(Ok(self.accounts.take_ended(max, is_wanted)))
+    }
+
+    fn take_abandoned(&self, max: usize, is_wanted: &dyn Fn(TaskKey) -> bool) -> Vec<Account> {
+        dated(self.accounts.take_abandoned((max, uptime_seconds()), is_wanted))
+    }
+
+    fn take_all_accounts(&self, forwarder: TaskKey) -> Vec<Account> {
+        dated(self.accounts.take_all(|task| task == forwarder))
+    }
+
+    fn cookies(&self, ring: u16) -> Option<[u64; 2]> {
+        self.cookies.lock().counts(ring)
+    }
+}
+
+/// Accounts in the order of their ends, with times since the Unix epoch.
+fn dated(taken: Result<Vec<Account>, Error>) -> Vec<Account> {
+    let taken = taken.inspect_err(|error| warn!(%error, "cannot read the accounts of flows"));
+    let (mut accounts, boot_ms) = (taken.unwrap_or_default(), boot_ns() / 1_000_000);
+    accounts.sort_by_key(|it| it.times_ms[1]);
+    accounts.iter_mut().flat_map(|it| &mut it.times_ms).for_each(|time| *time += boot_ms);
+    accounts
+}
+
+/// When the monotonic clock began, since the Unix epoch.
+fn boot_ns() -> u64 {
+    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+    u64::try_from(wall).unwrap_or_default().saturating_sub(sys::uptime_ns())
 }
 
 impl FlowLog {
-    fn follow(&mut self, wanted: &BTreeMap<TaskKey, u32>) -> Result<(), Error> {
+    fn logs_ends(&self, task: TaskKey) -> bool {
+        self.tasks.get(&task, 0).is_ok_and(|events| events & LOGS_ENDS != 0)
+    }
+
+    /// Ends a log that a daemon has left when it was killed.
+    fn end_if_expired(&mut self) -> Result<(), Error> {
+        let until = self.state.get(&0, 0).map_err(failed(maps::FLOW_LOG_STATE))?.until;
+        if (1..uptime_seconds()).contains(&until) {
+            self.follow(&BTreeMap::new())?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether any task has lost [`LOGS_ENDS`].
+    fn follow(&mut self, wanted: &BTreeMap<TaskKey, u32>) -> Result<bool, Error> {
         let held: BTreeMap<TaskKey, u32> = self.tasks.iter().filter_map(Result::ok).collect();
         for task in held.keys().filter(|task| !wanted.contains_key(task)) {
             remove(&mut self.tasks, task, maps::LOGGED)?;
@@ -302,7 +383,10 @@ impl FlowLog {
         }
         let state = self.state.get(&0, 0).map_err(failed(maps::FLOW_LOG_STATE))?;
         let until = if wanted.is_empty() { 0 } else { uptime_seconds() + LEASE };
-        self.state.set(0, &FlowLogState { until, ..state }, 0).map_err(failed(maps::FLOW_LOG_STATE))
+        self.state
+            .set(0, &FlowLogState { until, ..state }, 0)
+            .map_err(failed(maps::FLOW_LOG_STATE))?;
+        Ok(held.iter().any(|(task, it)| it & !wanted.get(task).unwrap_or(&0) & LOGS_ENDS != 0))
     }
 }
 

@@ -1,10 +1,12 @@
 //! The contents of the BPF maps, one file for each kind of table.
 
 pub(crate) mod aborts;
+pub(crate) mod accounts;
 pub(crate) mod address_links;
 pub(crate) mod addresses;
 pub(crate) mod binding_ports;
 pub(crate) mod bindings;
+pub(crate) mod cookies;
 pub(crate) mod endpoint_cache;
 pub(crate) mod endpoints;
 pub(crate) mod flow_growth;

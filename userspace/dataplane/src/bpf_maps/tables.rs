@@ -22,7 +22,9 @@ use shoal_routing::driver::ProbeResponses;
 use shoal_routing::encryption::Encryption;
 
 use crate::bpf::sys;
+use crate::bpf_maps::accounts::Accounts;
 use crate::bpf_maps::bindings::Bindings;
+use crate::bpf_maps::cookies::CookieTable;
 use crate::bpf_maps::flow_table::FlowTable;
 use crate::bpf_maps::inner_maps::{Backends, GrowingHash, SearchPins, ServiceCounters};
 use crate::bpf_maps::maps::{by_reason, failed, fd, io_failed, open_in};
@@ -48,6 +50,7 @@ pub(crate) struct Tables {
     serving: HashMap<MapData, Address, u32>,
     pub(crate) flows: FlowTable,
     pub(crate) bindings: Bindings,
+    pub(crate) cookies: CookieTable,
     pub(crate) settings: Settings,
     counters: PerCpuArray<MapData, Counters>,
     services: ServiceCounters,
@@ -79,6 +82,7 @@ impl Settings {
 impl Tables {
     /// Takes the maps out of the object, whose pins are in the directory `pins`.
     pub(crate) fn open(pins: &Path) -> Result<Self, Error> {
+        Accounts::take_over(pins)?;
         Ok(Self {
             frontends: open_in(pins, maps::FRONTENDS)?,
             screening: Screening::open(pins)?,
@@ -91,6 +95,7 @@ impl Tables {
             serving: open_in(pins, maps::ADDRESSES)?,
             flows: FlowTable::open(pins)?,
             bindings: Bindings::take_over(pins)?,
+            cookies: CookieTable::take_over(pins)?,
             settings: Settings(Arc::new(Mutex::new(open_in(pins, maps::CONFIG)?))),
             counters: open_in(pins, maps::COUNTERS)?,
             services: ServiceCounters::take_over(pins)?,
@@ -109,6 +114,7 @@ impl Tables {
         let mut plan = Plan { node, encryption, ..Plan::default() };
         plan.frontends = self.read_frontends(known)?;
         self.screening.read(&mut plan, known)?;
+        plan.cookies = self.cookies.read()?;
         let count = known.map_or(BACKENDS_MAX, |known| {
             known.backends.last_key_value().map_or(0, |(number, _)| number + 1)
         });

@@ -5,7 +5,7 @@ use shoal_routing::driver::{EGRESS_ADDRESS, TaskLink};
 use shoal_routing::encryption::TaskPaths;
 
 /// Linux turns IPv6 off on an interface with a smaller MTU.
-const IPV6_MIN: u32 = 1_280;
+pub(crate) const IPV6_MIN: u32 = 1_280;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mtus {
@@ -26,18 +26,33 @@ impl Mtus {
         is_ipv4: bool,
         paths: Option<TaskPaths>,
     ) -> Self {
-        let underlay = link.mtu.map_or(carried, |mtu| mtu.min(carried));
+        // A link that is only for egress sends nothing to other nodes.
+        let vni = (link.address != EGRESS_ADDRESS).then_some(link.vni);
+        Self::on(vni, link.mtu, (carried, is_ipv4), paths)
+    }
+
+    /// The same by a network's VNI and MTU.
+    pub(crate) fn on(
+        vni: Option<u32>,
+        mtu: Option<u32>,
+        (carried, is_ipv4): (u32, bool),
+        paths: Option<TaskPaths>,
+    ) -> Self {
+        let underlay = mtu.map_or(carried, |mtu| mtu.min(carried));
         let clear = underlay.saturating_sub(if is_ipv4 { OVERHEAD } else { OVERHEAD_IPV6 });
         // Over Tailscale's 1,280 bytes the task would have no IPv6. Its longest packets cross in
         // two fragments instead, unless the network's own MTU says that the path drops those.
-        let keeps_ipv6 = is_ipv4 && link.mtu.is_none() && (clear + 1..=carried).contains(&IPV6_MIN);
+        let keeps_ipv6 = is_ipv4 && mtu.is_none() && (clear + 1..=carried).contains(&IPV6_MIN);
         let host = if keeps_ipv6 { IPV6_MIN } else { clear };
-        // A link that is only for egress sends nothing to other nodes.
-        let path =
-            paths.and_then(|paths| paths.of(link.vni)).filter(|_| link.address != EGRESS_ADDRESS);
+        let path = paths.zip(vni).and_then(|(paths, vni)| paths.of(vni));
         let fitting = path.map_or(clear, |path| path.inner_mtu(underlay).saturating_sub(OVERHEAD));
         let task = fitting.max(host.min(IPV6_MIN));
         Self { host, task: paths.map(|_| task), ipv4_route: (fitting < task).then_some(fitting) }
+    }
+
+    /// The largest packet of either family that fits.
+    pub(crate) fn least(self) -> u32 {
+        self.ipv4_route.or(self.task).unwrap_or(self.host)
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use aya::programs::ProgramInfo;
 use shoal_datapath::abi::programs::{INGRESS_TC, INGRESS_XDP, OVERLAY_TC};
 use shoal_dataplane::{Dataplane, Preload};
-use shoal_routing::driver::Server;
+use shoal_routing::driver::{ForwardTo, Server};
 use shoal_routing::{DataplaneDriver as _, TaskLink};
 use shoal_tests::lab::netns::Netns;
 use shoal_tests::needs_root;
@@ -38,10 +38,11 @@ fn optional_programs_are_loaded_at_their_first_use_and_again_by_the_next_build()
         assert_eq!(Vec::from_iter(&with_overlay - &core), [OVERLAY_TC, "overlay_v4", "overlay_v6"]);
 
         let server = Server { ip: [192, 0, 2, 9].into(), port: None };
-        dataplane.forward(&task(8, 1).link(), server).unwrap();
+        let to = ForwardTo { server, sends_proxy_header: false, has_access_log: false };
+        dataplane.forward(&task(8, 1).link(), to).unwrap();
         let all = loaded(&host);
         let external = &all - &with_overlay;
-        assert!(external.len() == 8 && external.contains("to_server_v4"), "{external:?}");
+        assert!(external.len() == 12 && external.contains("to_server_v4"), "{external:?}");
 
         drop(dataplane);
         forget_programs(&host);

@@ -82,6 +82,15 @@ pub enum Command {
         /// Answered when the loop has taken them.
         reply: oneshot::Sender<()>,
     },
+    /// The traffic that the leader steers new connections by.
+    Traffic {
+        /// Node id of the caller's certificate.
+        caller: String,
+        /// The figures.
+        report: shoal_api::TrafficReport,
+        /// Answered when the loop has taken them.
+        reply: oneshot::Sender<()>,
+    },
     /// The DNS name of a service's external backend was looked up.
     Resolved {
         /// The service.

@@ -290,6 +290,10 @@ impl<P: Platform> Leader<P> {
                 reply.send(()).ok();
                 self.inputs.push(Input::Usage { caller, samples });
             }
+            Command::Traffic { caller, report, reply } => {
+                reply.send(()).ok();
+                self.inputs.push(Input::Traffic { caller, report });
+            }
             Command::Resolved { service_id, name, lookup } => {
                 self.inputs.push(Input::Resolved { service_id, name, lookup });
             }

@@ -12,8 +12,8 @@ use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
 use shoal_api::{
     AttachRequest, AttachResponse, AttachWrite, Caller, HeartbeatRequest, HeartbeatResponse,
-    NodeSample, ReportUsageResponse, SessionMessage, SessionRequest, UpdateTaskStatusRequest,
-    UpdateTaskStatusResponse, Write,
+    NodeSample, ReportTrafficResponse, ReportUsageResponse, SessionMessage, SessionRequest,
+    TrafficReport, UpdateTaskStatusRequest, UpdateTaskStatusResponse, Write,
 };
 use shoal_transport::Peer;
 use tokio::sync::{mpsc, oneshot};
@@ -129,6 +129,18 @@ impl Dispatcher for DispatcherRpc {
             return Err(not_here(&self.0));
         }
         figures::heard(&self.0, node_id, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn report_traffic(
+        &self,
+        request: Request<TrafficReport>,
+    ) -> Result<Response<ReportTrafficResponse>, Status> {
+        let Caller { node_id: caller, .. } = caller::member(&self.0, &request)?;
+        let (reply, taken) = oneshot::channel();
+        self.send(Command::Traffic { caller, report: request.into_inner(), reply })?;
+        // Until then the call counts against the node's quota.
+        taken.await.map_err(|_| not_here(&self.0))?;
+        Ok(Response::new(ReportTrafficResponse {}))
     }
 }
 

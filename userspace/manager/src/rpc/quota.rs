@@ -34,7 +34,7 @@ const OPENING: usize = 32 << 10;
 const STREAM_BUFFERS: usize = 256 << 20;
 
 /// Every method that a worker may call.
-const QUOTAS: [Quota; 11] = [
+const QUOTAS: [Quota; 12] = [
     Quota { path: "/shoal.v1.Ca/Join", calls: 8, bytes: 64 << 10 },
     Quota { path: "/shoal.v1.Ca/Renew", calls: 8, bytes: 64 << 10 },
     // Sessions on dead connections stay until the keepalive notices.
@@ -47,6 +47,8 @@ const QUOTAS: [Quota; 11] = [
     Quota { path: "/shoal.v1.Dispatcher/Attach", calls: 256, bytes: 16 << 10 },
     // An agent reports 4,096 tasks of 150 bytes at most, and 1,000 services.
     Quota { path: "/shoal.v1.Dispatcher/ReportUsage", calls: 2, bytes: 768 << 10 },
+    // The same tasks and services, with 60 bytes for each.
+    Quota { path: "/shoal.v1.Dispatcher/ReportTraffic", calls: 2, bytes: 320 << 10 },
     Quota { path: "/shoal.v1.LogBroker/Listen", calls: 16, bytes: 1 << 10 },
     // An agent has 1,024 of these at most, and 256 proxy connections.
     Quota { path: "/shoal.v1.LogBroker/Publish", calls: 1_280, bytes: OPENING },

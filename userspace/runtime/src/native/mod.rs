@@ -43,7 +43,7 @@ pub(super) use self::check::check;
 use self::client::Client;
 use self::launcher::Launcher;
 use self::limits::Limits;
-pub use self::log_config::CONTAINERS;
+pub use self::log_config::{CONTAINERS, access_log_receiver};
 pub use self::options::Options;
 use self::options::failed;
 pub use self::spec::is_directory;

@@ -1,5 +1,5 @@
 //! A connection to a journal or a syslog server. Every call may block for as long as the receiver
-//! likes: only the thread of `forward.rs` makes them.
+//! likes, so each connection has a thread of its own.
 
 use std::io::{self, Write as _};
 use std::net::{

@@ -12,14 +12,13 @@ use std::time::{Duration, Instant};
 
 use super::config::{Address, Receiver};
 use super::connection::Connection;
+use super::direct::RESOLVE_INTERVAL;
 use super::message::Encoder;
 use super::reader::Reader;
 use crate::complaints::complain;
 
 /// Between two tries to reach a receiver.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two lookups of a UDP receiver's name: no error tells that it has moved.
-const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a receiver may take for the rest once the task has ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -6,6 +6,7 @@
 
 mod config;
 mod connection;
+mod direct;
 pub mod files;
 pub(crate) mod forward;
 #[cfg(test)]
@@ -20,4 +21,5 @@ mod tcp;
 mod tls;
 
 pub use config::{Address, Config, Entry, Format, Protocol, Receiver, Syslog, SyslogFormat};
+pub use direct::DirectSender;
 pub use tls::Tls;

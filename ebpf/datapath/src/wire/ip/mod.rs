@@ -84,7 +84,7 @@ pub enum Coverage {
 impl<F: Family> Ip<F> {
     /// Headers that say nothing.
     #[inline(always)]
-    pub(crate) fn none() -> Self {
+    pub fn none() -> Self {
         Self {
             protocol: Protocol::Tcp,
             length: 0,

@@ -13,8 +13,8 @@ pub(crate) use self::location::dns_name;
 pub use self::location::{Location, Server};
 use crate::balancing::{DEFAULT_WEIGHT, InvalidBalancing};
 use crate::{
-    BackendCounts, Balancing, EndpointMode, ExternalBackend, PortConfig, ServiceSpec, escape,
-    single_ports,
+    BackendCounts, Balancing, EndpointMode, ExternalBackend, PortConfig, ServiceSpec, access_log,
+    escape, single_ports,
 };
 
 /// External backends of one service.
@@ -22,7 +22,7 @@ pub const BACKENDS_MAX: usize = 64;
 const WEIGHT_MAX: u32 = 10_000;
 const STANDBY_MAX: u32 = 100;
 
-/// `ADDRESS[,weight=N][,standby[=N]]`.
+/// `ADDRESS[,weight=N][,standby[=N]][,proxy=v2]`.
 impl FromStr for ExternalBackend {
     type Err = String;
 
@@ -40,6 +40,9 @@ impl fmt::Display for ExternalBackend {
         }
         if self.standby != 0 {
             write!(f, ",standby={}", self.standby)?;
+        }
+        if self.proxy_protocol {
+            f.write_str(",proxy=v2")?;
         }
         Ok(())
     }
@@ -90,13 +93,13 @@ impl fmt::Display for BackendCounts {
 /// # Errors
 /// What is wrong with one. An empty list is refused: a variable may be unset.
 pub fn list(text: &str) -> Result<Vec<ExternalBackend>, String> {
-    const FORM: &str = "use ADDRESS, and optionally ,weight=N and ,standby=N after it";
+    const FORM: &str = "use ADDRESS, and optionally ,weight=N ,standby=N and ,proxy=v2 after it";
     let mut backends = Vec::<ExternalBackend>::new();
     for word in text.split(|it: char| it == ',' || it.is_whitespace()).filter(|it| !it.is_empty()) {
         let option = match word {
             "standby" => Some((word, "1")),
-            // HAProxy's word must not be taken for a host name.
-            "backup" => Some((word, "")),
+            // HAProxy's words must not be taken for host names.
+            "backup" | "send-proxy" | "send-proxy-v2" => Some((word, "")),
             _ => word.split_once('='),
         };
         match (option, backends.last_mut()) {
@@ -106,6 +109,7 @@ pub fn list(text: &str) -> Result<Vec<ExternalBackend>, String> {
             (Some(("standby", value)), Some(last)) => {
                 last.standby = checked_standby(value.parse().unwrap_or(u32::MAX))?;
             }
+            (Some(("proxy", "v2")), Some(last)) => last.proxy_protocol = true,
             (Some(_), _) => {
                 return Err(format!("unexpected \"{}\": {FORM}", escape::terminal(word)));
             }
@@ -160,9 +164,13 @@ pub fn target_ports(ports: &[PortConfig]) -> BTreeSet<u32> {
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
     let backends = spec.backends();
     if backends.is_empty() {
-        let with = "a service without external backends: add --backend, or use --on-unready keep";
-        let conflict = InvalidBalancing::Conflict("--on-unready reset", with);
-        return if spec.balancing().resets_unready { Err(conflict) } else { Ok(()) };
+        return check_without_backends(spec.balancing());
+    }
+    let log = &spec.balancing().access_log;
+    if !log.is_empty() {
+        // The flag's word for no log is no stored value.
+        access_log::destination(if log == "none" { "" } else { log })
+            .map_err(|why| InvalidBalancing::Value("--access-log", why))?;
     }
     check_list(spec).map_err(|why| InvalidBalancing::Value("--backend", why))?;
     let is_dnsrr = spec.endpoint.as_ref().is_some_and(|it| it.mode() == EndpointMode::Dnsrr);
@@ -180,6 +188,10 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
             "an unreachable service: add --publish or --network",
         ),
         (
+            backends.iter().any(|it| it.proxy_protocol) && spec.has_only_udp(),
+            "proxy=v2 on a service that has only UDP ports: only TCP connections get the header",
+        ),
+        (
             spec.has_tasks() && spec.image().is_empty(),
             "replicas, autoscaling or global mode unless the service has an image",
         ),
@@ -192,13 +204,26 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), InvalidBalancing> {
     conflict.map_or(Ok(()), |(_, with)| Err(InvalidBalancing::Conflict("--backend", with)))
 }
 
+fn check_without_backends(policy: &Balancing) -> Result<(), InvalidBalancing> {
+    if policy.resets_unready {
+        let with = "a service without external backends: add --backend, or use --on-unready keep";
+        return Err(InvalidBalancing::Conflict("--on-unready reset", with));
+    }
+    if !policy.access_log.is_empty() {
+        let with = "a service without external backends, whose tasks see their clients' own \
+                    addresses: add --backend, or use --access-log none";
+        return Err(InvalidBalancing::Conflict("--access-log", with));
+    }
+    Ok(())
+}
+
 fn check_list(spec: &ServiceSpec) -> Result<(), String> {
     if spec.backends().len() > BACKENDS_MAX {
         return Err(format!("a service may have {BACKENDS_MAX} external backends at most"));
     }
     let targets = target_ports(spec.ports());
     let mut seen = BTreeSet::new();
-    for ExternalBackend { address, weight, standby, name } in spec.backends() {
+    for ExternalBackend { address, weight, standby, name, .. } in spec.backends() {
         let server: Location = address.parse()?;
         checked_weight(*weight)?;
         checked_standby(*standby)?;

@@ -90,7 +90,11 @@ fn a_standby_becomes_the_primary_without_a_manager_or_the_other_node() {
     }
     // The old primary is silent, and node 2's last word was that the standby refuses.
     let backends = [(11, NotReady), (22, Ended)].into();
-    state.set_local_view(LocalView { backends, nodes: [(2, Reach::Lost)].into(), unhealthy: None });
+    state.set_local_view(LocalView {
+        backends,
+        nodes: [(2, Reach::Lost)].into(),
+        ..<_>::default()
+    });
     let plan = state.plan("n1");
     assert_eq!((owners(&plan, 5), plan.frontends[&5432].flags), (vec![21], 0));
 }

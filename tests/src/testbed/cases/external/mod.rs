@@ -1,18 +1,24 @@
 //! Flows to an external backend, for each pair of IP families. `TASK` and `LOCAL_PEER` are its
 //! forwarders.
 
+mod accounts;
+mod cookies;
 mod failures;
 mod ports;
 mod requests;
 mod responses;
+mod splices;
+mod xdp;
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use shoal_datapath::abi::{Binding, FORWARDER, Flow, FlowKey, Forwarder, Mark, SnatKey, TaskKey};
+use shoal_datapath::abi::{
+    Binding, FORWARDER, Flow, FlowKey, Forwarder, Mark, RING_SIZE, Slot, SnatKey, TaskKey,
+};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_datapath::{Reason, Side, Verdict};
 
-use super::super::{Case, Hook, packet::Packet, packet::frame, world::*};
+use super::super::{Case, Hook, Outcome, host, packet::Packet, packet::frame, world::*};
 
 const SERVER: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 50);
 /// The node's only spare port. It is in the share of each client.
@@ -37,7 +43,11 @@ pub fn cases() -> Vec<Case> {
         let tcp = Setup { client6, server6, protocol: Protocol::Tcp, at: SERVER };
         let mut cases =
             [requests::cases(tcp), responses::cases(tcp), failures::cases(tcp)].concat();
-        cases.extend(ports::cases(tcp).into_iter().filter(|_| !tcp.crosses()));
+        cases.extend(xdp::cases(tcp));
+        if !tcp.crosses() {
+            let others = [ports::cases, accounts::cases, splices::cases, cookies::cases];
+            cases.extend(others.into_iter().flat_map(|cases| cases(tcp)));
+        }
         let [from, to] = [client6, server6].map(|is_ipv6| if is_ipv6 { 6 } else { 4 });
         for case in &mut cases {
             case.name = format!("{} (IPv{from} to an external IPv{to} backend)", case.name).leak();
@@ -137,7 +147,7 @@ impl Setup {
         SnatKey { remote, remote_port: self.ports()[1].to_be(), port: PORT.to_be(), protocol }
     }
 
-    fn binding(self, phase: u16) -> Binding {
+    fn binding(self, phase: u8) -> Binding {
         let (flow, source) = (self.flow().0, bytes(self.far(HERE)));
         let (uplink, mtu) = if self.at == HERE { (0, 1 << 16) } else { (UPLINK, 1_500) };
         Binding { flow, source, uplink, mtu, routed: NOW, seen: NOW, phase, ..<_>::default() }
@@ -226,6 +236,52 @@ impl Setup {
     }
 }
 
+/// A case that states its verdict, its reason, and the tables that `expect` writes. The cases above
+/// say what becomes of the counters and of the other tables, so those must only be the same in the
+/// kernel as on the host.
+fn outcome(
+    mut case: Case,
+    (verdict, reason): (Verdict, Reason),
+    expect: impl FnOnce(&mut Outcome),
+) -> Case {
+    case.expected = Outcome { verdict, ..host::run(&case) };
+    case.expected.reasons.entry(reason).or_default();
+    expect(&mut case.expected);
+    case
+}
+
+/// What [`outcome`] takes for a packet that leaves for the server, and for the client.
+const SENT: (Verdict, Reason) = (Verdict::neighbour(UPLINK), Reason::ExternalSent);
+const RETURNED: (Verdict, Reason) = (Verdict::neighbour(UPLINK), Reason::TaskReplied);
+
+/// Gives the forwarder's endpoint a flag.
+fn flag_forwarder(world: &mut World, flag: u16) {
+    world.endpoints.entry(TASK_MAC).and_modify(|it| it.flags |= flag);
+}
+
+/// Gives all slots of the forwarder's ring these flags.
+fn flag_slots(world: &mut World, flags: u64) {
+    let slot = Slot::new(LOCAL_BACKEND, [0; 2]).with(flags);
+    world.rings.insert(LOCAL_SERVICE, vec![slot; RING_SIZE].into());
+}
+
+/// A segment with these words of options, and these data.
+fn with_options(packet: Packet, words: &[u32], data: &[u8]) -> Packet {
+    let options = words.iter().flat_map(|it| it.to_be_bytes());
+    let bytes = Vec::from_iter(options.chain(data.iter().copied()));
+    packet.tcp_words(5 + u8::try_from(words.len()).expect("there are few")).payload(&bytes)
+}
+
+/// The option of timestamps, with its padding.
+const fn stamps(value: u32, echo: u32) -> [u32; 3] {
+    [0x0101_080a, value, echo]
+}
+
+/// The options of a SYN of Linux.
+const fn offer(mss: u16, [value, echo]: [u32; 2], scale: u8) -> [u32; 5] {
+    [0x0204_0000 | mss as u32, 0x0402_080a, value, echo, 0x0103_0300 | scale as u32]
+}
+
 /// An ICMP error must not count as a response of the server.
 fn without_traffic(mut case: Case) -> Case {
     case.expected.external.forwarders.values_mut().for_each(|it| it.traffic = <_>::default());
@@ -244,7 +300,7 @@ fn replies(case: Case, packet: &Packet) -> Case {
 fn tracked_as(mut case: Case, hook: Hook, packet: &Packet) -> Case {
     let mut of_task = Case::new(hook, case.name, packet);
     of_task.world.flows.clone_from(&case.world.flows);
-    let outcome = super::super::host::run(&of_task);
+    let outcome = host::run(&of_task);
     case.expected.flows = outcome.flows;
     case.expected.reasons.extend(outcome.reasons.into_iter().filter(|(it, _)| it.is_on_top()));
     case

@@ -124,7 +124,7 @@ fn clients_are_filtered_and_kept_and_a_backend_that_only_passes_its_check_is_eje
     let resets = "reset_timedout_connection on; return 444;";
     drop(servers.remove(0));
     let _resetting = cluster.must(cluster.lab.nginx_with("n3", 80, "", resets));
-    await_listing(&cluster, "service ps old", "(ejected)", 1);
+    await_listing(&cluster, "service ps old", "(ejected on n2)", 1);
     await_served_by(&cluster, "n2", &SERVERS[1..]);
     cluster.must(asker.stop());
 }

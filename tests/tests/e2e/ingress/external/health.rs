@@ -16,12 +16,7 @@ fn a_server_that_loses_its_second_port_gets_no_traffic_and_an_unserved_port_is_i
     create(&cluster, &format!("-p 8443:443 -p 9000:9000 {ALL}"));
     await_served_by(&cluster, "n1", &SERVERS);
     drop(second.remove(0));
-    await_listing(
-        &cluster,
-        "service ps --no-trunc old",
-        "port 443/tcp fails: connection refused",
-        2,
-    );
+    await_listing(&cluster, "task ls --no-trunc", "port 443/tcp fails: connection refused", 2);
     await_listing(&cluster, "service ls", "(2/3 external)", 1);
     for node in ["n1", "n2"] {
         await_served_by(&cluster, node, &SERVERS[1..]);
@@ -88,7 +83,7 @@ fn a_udp_server_is_out_while_it_causes_icmp_errors_or_fails_a_dns_check() {
     cluster.must(lab.cut("n4").and_then(|()| lab.sh("n1", "ip neighbour flush to 10.88.0.4")));
     await_listing_under_queries(&cluster, "port 53/udp fails");
     // The other node finds out without a client.
-    await_listing(&cluster, "service ps --no-trunc old", "port 53/udp fails", 2);
+    await_listing(&cluster, "task ls --no-trunc", "port 53/udp fails", 2);
     await_answers_of(&cluster, &[3, 5], 5);
     cluster.must(lab.heal("n4"));
     await_answers_of(&cluster, &[3, 4, 5], 20);
@@ -96,7 +91,7 @@ fn a_udp_server_is_out_while_it_causes_icmp_errors_or_fails_a_dns_check() {
     update(&cluster, "--ready dns:53/who.test");
     drop(servers.remove(0));
     servers.push(dnsmasq(&cluster, "n3", "other.test"));
-    await_listing(&cluster, "service ps --no-trunc old", "DNS response \"Query Refused\"", 2);
+    await_listing(&cluster, "task ls --no-trunc", "DNS response \"Query Refused\"", 2);
     await_answers_of(&cluster, &[4, 5], 5);
 }
 
@@ -105,7 +100,7 @@ fn await_listing_under_queries(cluster: &Cluster, text: &str) {
         let send =
             |_| UdpSocket::bind(("0.0.0.0", 0))?.send_to(b"?", (cluster.lab.addr("n1"), 5353));
         cluster.lab.inside(CLIENT, || (0..10).map(send).collect::<Result<Vec<_>, _>>())??;
-        let listed = shoal(cluster, "service ps --no-trunc old");
+        let listed = shoal(cluster, "task ls --no-trunc");
         ensure!(listed.contains(text), "{listed}");
         Ok(())
     });
@@ -129,7 +124,7 @@ fn datagrams_for_ports_that_no_server_has_take_no_server_out() {
         lab.inside(CLIENT, || [443, 7_001].map(send))?
             .into_iter()
             .try_for_each(|it| it.map(drop))?;
-        let listed = shoal(&cluster, "service ps --no-trunc old");
+        let listed = shoal(&cluster, "task ls --no-trunc");
         assert!(!listed.contains("not ready"), "{listed}");
         ensure!(began.elapsed() > Duration::from_secs(6), "it is not");
         Ok(())

@@ -1,5 +1,6 @@
 //! External backends: nginx on `n3` to `n5`, behind a cluster of `n1` and `n2`.
 
+mod client_address;
 mod combined;
 mod health;
 mod standbys;
@@ -147,7 +148,7 @@ fn no_request_is_lost_when_a_backend_is_added_drained_or_removed() {
     cluster.wait("the manager", 30, || cluster.leader("n1"));
     kept.check(&cluster);
     drop(kept);
-    await_listing(&cluster, "service ps old", "(external)", 2);
+    await_listing(&cluster, "task ls", "(external)", 2);
 }
 
 /// A reboot clears the counters, but a connection gets its SNAT port again, and continues.

@@ -71,8 +71,8 @@ impl Interfaces {
                     Some(link)
                 }));
             }
-            Change::Forward(link, server) => {
-                let _ = done.send(driver.forward(&link, server).map_err(DataplaneError::from));
+            Change::Forward(link, to) => {
+                let _ = done.send(driver.forward(&link, to).map_err(DataplaneError::from));
             }
             Change::Detach(first) => {
                 let (tasks, askers): (_, Vec<_>) = self.merge((first, done)).into_iter().unzip();

@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use futures::FutureExt as _;
 use futures::future::try_join_all;
 use shoal_api::assignment_change::Item;
-use shoal_api::external::Server;
 use shoal_api::{AssignmentChange, Assignments, AssignmentsType, DenyList, deny_list};
+use shoal_routing::driver::ForwardTo;
 use shoal_routing::{DriverError, Pending, Plan, TaskPort};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::timeout;
@@ -89,7 +89,7 @@ impl DataplaneDriver for Gated {
         self.change(format!("attach {}", link.task_id), TaskPort { ifindex: 1, host_mac: [0; 6] })
     }
 
-    fn forward(&mut self, link: &TaskLink, _: Server) -> Result<(), DriverError> {
+    fn forward(&mut self, link: &TaskLink, _: ForwardTo) -> Result<(), DriverError> {
         self.calls.send_modify(|calls| calls.started.push(format!("forward {}", link.task_id)));
         Ok(())
     }
@@ -212,7 +212,9 @@ fn links_of_one_task_or_address_take_turns() {
         let id = &second.task_id;
         let expected = ["attach 1".to_owned(), format!("attach {id}")];
         assert_eq!(rounds([attach(link(1)), attach(second.clone())]), expected);
-        let forward = Change::Forward(second.clone(), "192.0.2.1".parse().unwrap());
+        let server = "192.0.2.1".parse().unwrap();
+        let to = ForwardTo { server, sends_proxy_header: false, has_access_log: false };
+        let forward = Change::Forward(second.clone(), to);
         let expected = ["attach 1".to_owned(), format!("forward {id}")];
         assert_eq!(rounds([attach(link(1)), forward]), expected);
     }

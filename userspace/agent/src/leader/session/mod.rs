@@ -218,6 +218,11 @@ impl Session {
         beats.spawn(heartbeat.run(client.clone(), start.clone()));
         let reporter = context.reporter.clone();
         let samples = usage::report(self.sampler.clone(), client.clone());
+        let traffic = usage::report_traffic(
+            context.measured.clone(),
+            context.dataplane.routes.clone(),
+            client.clone(),
+        );
         let reports = report(client, &start, &reporter);
         let (publisher, reverse_tunnel) = (self.publisher.clone(), self.reverse_tunnel.clone());
         let logs = publisher.run(channel.clone(), addr, &start.session_id);
@@ -228,6 +233,7 @@ impl Session {
             ended = reports => ended,
             ended = assignments => ended,
             never = logs => match never {},
+            never = traffic => match never {},
             never = samples => match never {},
             never = users => match never {},
         };

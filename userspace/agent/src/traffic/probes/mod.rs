@@ -12,6 +12,7 @@ use std::os::fd::OwnedFd;
 use shoal_api::ReadinessCheck;
 use shoal_api::probe::{Probe, ProbeKind};
 use shoal_shim::netns;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpSocket;
 use tokio::time::{Instant, timeout_at};
 
@@ -19,6 +20,9 @@ use self::failure::Outcome;
 pub(super) use self::failure::{Failure, FailureKind};
 use self::syn::SynProbe;
 pub(super) use self::udp::UdpProbe;
+
+/// The header of the PROXY protocol, version 2, for a connection that has no client behind it.
+const LOCAL_PROXY_HEADER: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 
 /// Counts equal results in a row, so that a single one changes nothing.
 #[derive(Debug, Default)]
@@ -40,6 +44,8 @@ impl Streak {
 pub(super) struct Prober {
     pub(super) options: ReadinessCheck,
     pub(super) probe: Probe,
+    /// Whether the server wants a PROXY header before a request.
+    pub(super) sends_proxy_header: bool,
     /// `None` for the host's.
     netns: Option<OwnedFd>,
     /// It stays open, because an ICMP error may come seconds after its datagram.
@@ -48,7 +54,7 @@ pub(super) struct Prober {
 
 impl Prober {
     pub(super) fn new(options: ReadinessCheck, probe: Probe, netns: Option<OwnedFd>) -> Self {
-        Self { options, probe, netns, udp: None }
+        Self { options, probe, sends_proxy_header: false, netns, udp: None }
     }
 
     /// Checks once.
@@ -86,13 +92,16 @@ impl Prober {
     }
 
     async fn request(&self, socket: TcpSocket, target: SocketAddr, deadline: Instant) -> Outcome {
-        let stream = timeout_at(deadline, socket.connect(target))
+        let mut stream = timeout_at(deadline, socket.connect(target))
             .await
             .map_err(|_| Failure::timeout(FailureKind::Silent, self.options.timeout()))?
             .map_err(|error| Failure::unreachable(&error))?;
         // A connection to a free port may get that very port, and meet itself.
         if stream.local_addr().is_ok_and(|own| own == target) {
             return Err(Failure::unreachable(&ErrorKind::ConnectionRefused.into()));
+        }
+        if self.sends_proxy_header {
+            stream.write_all(LOCAL_PROXY_HEADER).await.map_err(Failure::broken)?;
         }
         let host = match self.netns {
             _ if !self.options.host.is_empty() => self.options.host.clone(),

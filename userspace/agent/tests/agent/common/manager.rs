@@ -321,4 +321,12 @@ impl Dispatcher for Service {
     ) -> Result<Response<shoal_api::ReportUsageResponse>, Status> {
         Err(Status::unimplemented(""))
     }
+
+    /// The same.
+    async fn report_traffic(
+        &self,
+        _: Request<shoal_api::TrafficReport>,
+    ) -> Result<Response<shoal_api::ReportTrafficResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
 }

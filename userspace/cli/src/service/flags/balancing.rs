@@ -1,6 +1,6 @@
 //! The flags of a service's load-balancing policy.
 
-use shoal_api::{ServiceSpec, balancing, external};
+use shoal_api::{ServiceSpec, access_log, balancing, external};
 
 /// `--prefer`, `--slow-start`, `--canary` and their like.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq)]
@@ -33,6 +33,14 @@ pub struct Flags {
     /// keep or reset [default: keep].
     #[arg(long = "on-unready", value_name = "ACTION", value_parser = external::resets)]
     resets_unready: Option<bool>,
+    /// Log each flow to an external backend: journald, syslog, a syslog server such as
+    /// `udp://HOST:514`, or none [default: none].
+    #[arg(long, value_name = "DESTINATION", value_parser = access_log::destination)]
+    access_log: Option<String>,
+    /// How new connections choose a task: hash, or connections for the tasks that have the fewest
+    /// open ones [default: hash].
+    #[arg(long = "balance", value_name = "METHOD", value_parser = balancing::is_by_connections)]
+    by_connections: Option<bool>,
 }
 
 /// `None` stands for no limit.
@@ -54,6 +62,10 @@ impl Flags {
             policy.no_outlier_ejection =
                 self.no_outlier_ejection.unwrap_or(policy.no_outlier_ejection);
             policy.resets_unready = self.resets_unready.unwrap_or(policy.resets_unready);
+            policy.by_connections = self.by_connections.unwrap_or(policy.by_connections);
+            if let Some(destination) = &self.access_log {
+                policy.access_log.clone_from(destination);
+            }
             if let Some(prefer) = &self.prefer {
                 policy.prefer.clone_from(prefer);
             }

@@ -98,6 +98,10 @@ impl Attack {
                 let tasks = vec![shoal_api::TaskSample { task_id, usage: None }];
                 shoal_api::NodeSample { tasks, ..<_>::default() }.encode_to_vec()
             }
+            "Dispatcher/ReportTraffic" => {
+                let tasks = vec![shoal_api::TaskLoad { task_id, ..<_>::default() }];
+                shoal_api::TrafficReport { tasks, ..<_>::default() }.encode_to_vec()
+            }
             "LogBroker/Listen" | "ProxyBroker/Listen" => Vec::new(),
             "LogBroker/Publish" => {
                 let context = Some(LogContext { node_id, task_id, ..LogContext::default() });

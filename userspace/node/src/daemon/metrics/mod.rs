@@ -122,7 +122,11 @@ fn add_bypass(scrape: &mut Scrape, report: &BypassReport) {
 }
 
 fn add_figures(scrape: &mut Scrape, figures: &Figures) {
-    figures.services.iter().for_each(|service| add_service(scrape, service));
+    for service in &figures.services {
+        let add = if service.backend.is_empty() { add_service } else { add_backend };
+        add(scrape, service);
+    }
+    scrape.add(family::UNLOGGED, &[], figures.unlogged);
     for (service, counter) in &figures.ingress {
         scrape.add(family::INGRESS_PACKETS, &[service], counter.packets);
         scrape.add(family::INGRESS_BYTES, &[service], counter.bytes);
@@ -153,8 +157,24 @@ fn add_figures(scrape: &mut Scrape, figures: &Figures) {
     scrape.add(family::SNAT_CAPACITY, &[], occupancy.snat_ports.capacity);
 }
 
+fn add_backend(scrape: &mut Scrape, figures: &ServiceFigures) {
+    let ServiceFigures { name, backend, totals, open, .. } = figures;
+    let labelled = [
+        (family::BACKEND_CONNECTIONS, "accepted", totals[ConnectionEvent::Accepted]),
+        (family::BACKEND_CONNECTIONS, "refused", totals[ConnectionEvent::Refused]),
+        (family::BACKEND_RESETS, "client", totals[ConnectionEvent::ClientReset]),
+        (family::BACKEND_RESETS, "server", totals[ConnectionEvent::TaskReset]),
+        (family::BACKEND_BYTES, "received", totals[Total::ReceivedBytes]),
+        (family::BACKEND_BYTES, "sent", totals[Total::SentBytes]),
+    ];
+    for (family, label, count) in labelled {
+        scrape.add(family, &[name, backend, label], count);
+    }
+    scrape.add(family::BACKEND_OPEN, &[name, backend], *open);
+}
+
 fn add_service(scrape: &mut Scrape, service: &ServiceFigures) {
-    let ServiceFigures { name, totals, open, memory_bytes } = service;
+    let ServiceFigures { name, totals, open, memory_bytes, .. } = service;
     let labelled = [
         (family::CONNECTIONS, "accepted", totals[ConnectionEvent::Accepted]),
         (family::CONNECTIONS, "refused", totals[ConnectionEvent::Refused]),

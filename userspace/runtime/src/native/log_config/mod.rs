@@ -64,6 +64,22 @@ pub(super) fn config(
     Ok(Config { entry: Some(entry), ..config })
 }
 
+/// Who gets a forwarder's access log, if it has one. All forwarders of a service have the same.
+///
+/// # Errors
+/// Its log driver has invalid options.
+pub fn access_log_receiver(
+    task: &Task,
+    node_name: &str,
+) -> Result<Option<Receiver>, ExecutorError> {
+    let Some(driver) = task.spec.as_ref().and_then(|spec| spec.log_driver.as_ref()) else {
+        return Ok(None);
+    };
+    let (id, name) = (task.service_id.clone(), task.service_name.clone());
+    let identity = Identity { id, name, hostname: node_name.to_owned(), ..Identity::default() };
+    Ok(convert(driver, &identity)?.receiver)
+}
+
 /// Removes what log shippers see of a task.
 pub(super) fn forget(task_id: &str, options: &Options) -> io::Result<()> {
     remove_tree(&options.state_dir.join(CONTAINERS).join(task_id))
