@@ -172,7 +172,10 @@ impl Performer<'_> {
     }
 
     fn change_backend(&self, verb: &str) -> Result<()> {
-        self.update(Service::Legacy, &format!("--backend-{verb} {}", self.cluster.backends()[0]))
+        let address = self.cluster.backends()[0];
+        let backend =
+            if verb == "add" { self.cluster.backend(address) } else { address.to_string() };
+        self.update(Service::Legacy, &format!("--backend-{verb} {backend}"))
     }
 
     /// The sidelined task, unless a fault or the autoscaler has ended it.

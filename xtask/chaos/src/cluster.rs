@@ -11,12 +11,13 @@ use anyhow::{Context as _, Result};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use shoal_tests::lab::background::Background;
 use shoal_tests::lab::floating::FLOATING;
+use shoal_tests::lab::flood::FORGED;
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::lab::{CLIENT, Lab, ROUTER, roots, tasks, wait_for};
 use shoal_tests::real_time;
 
 use crate::plan::{Feature, Host, Service, Step, value};
-use crate::server::{BUSY, EXTERNAL, EXTERNAL_PORTS};
+use crate::server::{BUSY, EXTERNAL, EXTERNAL_PORTS, PROXIED};
 
 /// The clients' addresses, in both families. They exist only on the lab's client host.
 const ALLOWED: [&str; 2] = ["198.18.0.0/16", "fd18::/64"];
@@ -82,9 +83,10 @@ impl Cluster {
                 lab.set_sysctl(host, "net/ipv4/ip_local_port_range", "1024 65535")?;
             }
         }
-        let serve = || {
-            lab.background(CLIENT, Command::new("/proc/self/exe").arg("--serve").env(EXTERNAL, "1"))
-        };
+        let mut server = Command::new("/proc/self/exe");
+        let is_proxied = features.contains(&Feature::ProxyProtocol);
+        server.arg("--serve").env(EXTERNAL, if is_proxied { PROXIED } else { "plain" });
+        let serve = || lab.background(CLIENT, &mut server);
         // It stands for other machines. At normal priority it would share one scheduler autogroup
         // with all clients, whereas each task has its own, and starve first.
         let backends =
@@ -105,8 +107,10 @@ impl Cluster {
     /// Forms the cluster, without services.
     pub fn form(&self) -> Result<()> {
         let gateways = self.lab.addrs(CLIENT).into_iter().cycle();
-        for (network, mut gateway) in ALLOWED.into_iter().chain(FORBIDDEN).zip(gateways) {
+        for network in ALLOWED.into_iter().chain(FORBIDDEN) {
             self.lab.sh(CLIENT, &format!("ip route add local {network} dev lo"))?;
+        }
+        for (network, mut gateway) in [ALLOWED, FORBIDDEN, FORGED].concat().iter().zip(gateways) {
             if gateway.is_ipv4() && self.lab.cloud().is_some() {
                 self.lab.sh(ROUTER, &format!("ip route add {network} via {gateway}"))?;
                 gateway = self.lab.addr(ROUTER).into();
@@ -155,9 +159,12 @@ impl Cluster {
     }
 
     fn options(&self, service: Service) -> String {
-        let allow = ALLOWED.map(|it| format!("--allow-from {it}")).join(" ");
+        let allow =
+            [ALLOWED, FORGED].map(|it| format!("--allow-from {}", it.join(" --allow-from ")));
+        let allow = allow.join(" ");
         let deny = FORBIDDEN.map(|it| format!("--deny-from {it}")).join(" ");
         let mode = if self.has(Feature::HostPorts) { "host" } else { "ingress" };
+        let balance = self.flags(Feature::Connections, "--balance connections");
         match service {
             Service::Web => [
                 "--network back --replicas 3 -p 8080:80 -p 8080:80/udp",
@@ -177,15 +184,17 @@ impl Cluster {
             ]
             .join(" "),
             Service::Edge => format!(
-                "--network back --mode global -p mode={mode},published=8081,target=80 {}",
-                self.flags(Feature::Filters, &deny)
+                "--network back --mode global -p mode={mode},published=8081,target=80 {} {}",
+                self.flags(Feature::Filters, &deny),
+                if self.has(Feature::HostPorts) { "" } else { balance }
             ),
             Service::Db => format!("--mount source=data,target=/var/opt -p 6379:6379 {allow}"),
             // No connection of a run outlasts that.
             Service::Legacy => format!(
-                "-p 8082:80 --stop-grace-period 2h {} {} {} {}",
+                "-p 8082:80 --stop-grace-period 2h {} {} {} {} {}",
                 self.flags(Feature::ScarcePorts, "-p 8082:80/udp"),
-                self.backends().map(|it| format!("--backend {it}")).join(" "),
+                self.backends().map(|it| format!("--backend {}", self.backend(it))).join(" "),
+                self.flags(Feature::ProxyProtocol, "--access-log udp://127.0.0.1:5514"),
                 self.flags(Feature::Affinity, "--affinity client-ip"),
                 self.flags(Feature::Filters, &allow),
             ),
@@ -195,6 +204,11 @@ impl Cluster {
     /// Those of `legacy`, one of each IP family.
     pub fn backends(&self) -> [SocketAddr; 2] {
         [0, 1].map(|at| SocketAddr::new(self.lab.addrs(CLIENT)[at], EXTERNAL_PORTS[at]))
+    }
+
+    /// The value of `--backend` for one of them.
+    pub fn backend(&self, address: SocketAddr) -> String {
+        format!("{address}{}", self.flags(Feature::ProxyProtocol, ",proxy=v2"))
     }
 
     pub fn entries(&self, service: Service) -> Vec<Entry> {

@@ -34,6 +34,9 @@ pub enum Feature {
     Busy,
     Intruder,
     WrongClock,
+    ProxyProtocol,
+    Connections,
+    Flood,
     Aws,
     Gcp,
     Azure,
@@ -265,11 +268,12 @@ impl Plan {
                 ensure!(!conflicts, "{one} cannot be combined with {other}: leave one out");
             }
         }
-        ensure!(
-            !self.features.contains(&Feature::ScarcePorts)
-                || self.features.contains(&Feature::External),
-            "the feature `scarce-ports` needs the feature `external`"
-        );
+        for feature in [Feature::ScarcePorts, Feature::ProxyProtocol] {
+            ensure!(
+                !self.features.contains(&feature) || self.features.contains(&Feature::External),
+                "the feature `{feature}` needs the feature `external`"
+            );
+        }
         for step in &self.steps {
             ensure!(
                 !step.actions.contains(&Action::Canary) || self.features.contains(&Feature::Canary),

@@ -5,7 +5,7 @@
 //! `try ADDRESS`, it tells whether it can connect there. It never closes a connection while it
 //! runs, so one that ends sooner was broken by the cluster.
 
-use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket};
 use std::sync::mpsc;
 use std::thread::{sleep, spawn};
@@ -35,8 +35,10 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Bytes of a large response.
 const BULK: usize = 6_000;
 
-/// The variable that makes it the external backends, and their ports.
+/// The variable that makes it the external backends.
 pub const EXTERNAL: &str = "EXTERNAL";
+/// Its value if their connections begin with a PROXY header.
+pub const PROXIED: &str = "proxied";
 pub const EXTERNAL_PORTS: [u16; 2] = [9_001, 9_002];
 
 /// In place of task and version, it names the host that has forwarded a connection, and its port.
@@ -58,8 +60,23 @@ fn serve_external(port: u16) -> Result<()> {
     loop {
         let (stream, peer) = listener.accept()?;
         let host = peer.ip().to_string().pop().unwrap_or_default();
-        spawn(move || respond(&stream, &format!("n{host} {port}\n")));
+        spawn(move || {
+            if std::env::var_os(EXTERNAL).is_some_and(|it| it == PROXIED) {
+                skip_proxy_header(&stream)?;
+            }
+            respond(&stream, &format!("n{host} {port}\n"))
+        });
     }
+}
+
+/// A connection without one is closed, which its client reports.
+fn skip_proxy_header(mut stream: &TcpStream) -> io::Result<()> {
+    let mut head = [0; 16];
+    stream.read_exact(&mut head)?;
+    if !head.starts_with(b"\r\n\r\n\0\r\nQUIT\n") {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    stream.read_exact(&mut vec![0; u16::from_be_bytes([head[14], head[15]]).into()])
 }
 
 fn receive(socket: &UdpSocket) -> io::Result<(String, SocketAddr)> {

@@ -19,6 +19,8 @@ use anyhow::Result;
 use crate::cluster::{Cluster, Entry, Task};
 use crate::plan::{Feature, Host, Service, value};
 
+/// Forged SYNs a second.
+const FLOOD_RATE: u32 = 2_000;
 /// Between two rounds of a client, and two looks at the tasks.
 const PACE: Duration = Duration::from_millis(100);
 
@@ -190,6 +192,10 @@ impl Clients {
         let mut log = Log::default();
         self.0.iter_mut().for_each(|client| client.prepare(&mut log));
         let [is_over, is_settled, is_verified] = &[(); 3].map(|()| AtomicBool::new(false));
+        let flooded =
+            [Service::Web, Service::Legacy].into_iter().flat_map(|it| cluster.entries(it));
+        let flooded = Vec::from_iter(flooded.map(|it| it.address));
+        let _flood = cluster.has(Feature::Flood).then(|| cluster.lab.flood(flooded, FLOOD_RATE));
         std::thread::scope(|scope| {
             let census = scope.spawn(|| census(cluster, is_verified));
             let threads = self.0.iter_mut().map(|client| {

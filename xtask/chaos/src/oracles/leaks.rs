@@ -31,15 +31,17 @@ impl Inventory {
         let name = host.name();
         let cgroup = lab.cgroup(name).context("needs cgroups of version 2")?;
         // Pins of links are named by interface indexes, which change at a reboot. Link-local routes
-        // come and go with a link's carrier. Pages of backends are never freed, and their number
-        // is bounded. Optional programs are pinned on first use, in the directory of their build.
+        // come and go with a link's carrier. Maps that are created on first use are never freed,
+        // and their number is bounded. Optional programs are pinned on first use too, in the
+        // directory of their build.
         let script = format!(
             "ip -brief link | sed 's/[@ ].*//; s/^/interface /'
              ip -oneline address show scope global | awk '{{ print \"address\", $4 }}'
              for family in -4 -6; do ip $family route; done |
                  awk '!/^fe80:/ {{ print \"route\", $1, $2, $3 }}'
              cd '{}'; find bpf -type f ! -name 'BACKENDS_[0-9]*' ! -name PINS_0 ! -name TAGS_0 \
-                 ! -name 'BINDING*_0' |
+                 ! -name 'BINDING*_0' ! -name SPLICES_0 ! -name ACCOUNTS_0 ! -name ENDED_FLOWS_0 \
+                 ! -name 'COOKIES_[0-9]*' |
                  sed -E 's|^(bpf/programs/[^/]+)/.*|\\1|' | awk '!/^bpf.programs/ || !seen[$0]++' |
                  sed 's/-[0-9]*$//' | sort | uniq -c | sed 's/^ */pins: /'
              find state/tasks -mindepth 1 -maxdepth 1 || true
