@@ -1,4 +1,4 @@
-//! A packet socket that transmits frames on one interface.
+//! A packet socket that transmits or receives frames on one interface.
 
 use std::io::IoSlice;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, LinkAddr, MsgFlags, MultiHeaders, SockFlag, SockType, bind, sendmmsg, socket,
+    AddressFamily, LinkAddr, MsgFlags, MultiHeaders, SockFlag, SockProtocol, SockType, bind, recv,
+    sendmmsg, setsockopt, socket, sockopt,
 };
 
 use crate::redirect::link;
@@ -18,6 +19,9 @@ const BATCH: usize = 32;
 /// For which a node may take no packet.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The Ethernet, IPv4 and TCP headers of a frame.
+pub type Head = [u8; 54];
+
 pub struct PacketSocket(OwnedFd);
 
 impl PacketSocket {
@@ -26,6 +30,23 @@ impl PacketSocket {
         let socket = socket(AddressFamily::Packet, SockType::Raw, SockFlag::SOCK_CLOEXEC, None)?;
         bind(socket.as_raw_fd(), &link(interface)?)?;
         Ok(Self(socket))
+    }
+
+    /// The same, and it receives all that passes the interface.
+    pub fn listening_on(interface: &str) -> Result<Self> {
+        let (flags, all) = (SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, SockProtocol::EthAll);
+        let socket = socket(AddressFamily::Packet, SockType::Raw, flags, all)?;
+        setsockopt(&socket, sockopt::RcvBufForce, &(1 << 24))?;
+        bind(socket.as_raw_fd(), &link(interface)?)?;
+        Ok(Self(socket))
+    }
+
+    /// The first bytes of each frame that waits.
+    pub fn received(&self) -> impl Iterator<Item = Head> {
+        std::iter::from_fn(|| {
+            let mut head = [0; _];
+            recv(self.0.as_raw_fd(), &mut head, MsgFlags::empty()).ok().map(|_| head)
+        })
     }
 
     /// Returns the number of frames, and the time that the kernel took.

@@ -99,10 +99,16 @@ fn measure(lab: &Lab, guest: &Guest, args: &Args) -> Result<Vec<Figure>> {
         guest.wait_for_link()?;
         let symbols = args.profile.then(|| Symbols::read(guest)).transpose()?;
         for kind in args.rows.iter().copied().filter(|kind| kind.applies_to(way)) {
-            let traffic = Traffic { way, kind, neighbours, first_client };
+            let traffic = Traffic { way, kind, neighbours, first_client, snat_ports: Vec::new() };
             first_client += Traffic::CLIENTS * args.rounds;
-            let (counts, units) = lowest(&mut wire, &traffic, args.rounds)
-                .with_context(|| format!("{}, {}", way.name(), kind.name()))?;
+            let rounds = || lowest(&mut wire, traffic, args.rounds);
+            let outcome = match kind {
+                Kind::FloodedSyn => ways::with_flood(lab, guest, rounds),
+                _ if kind.is_external() => ways::with_external(lab, rounds),
+                _ => rounds(),
+            };
+            let (counts, units) =
+                outcome.with_context(|| format!("{}, {}", way.name(), kind.name()))?;
             let each = |count| count / u64::from(units);
             let functions = symbols.iter().flat_map(|it| counts.by_function(it)).take(PROFILED);
             let functions = functions.map(|(name, count)| (name, each(count))).collect();
@@ -115,7 +121,13 @@ fn measure(lab: &Lab, guest: &Guest, args: &Args) -> Result<Vec<Figure>> {
 }
 
 /// The cheapest round, which the daemon's own packets have disturbed least, and its units.
-fn lowest(wire: &mut Wire<'_>, traffic: &Traffic, rounds: u32) -> Result<(Counts, u32)> {
+fn lowest(wire: &mut Wire<'_>, mut traffic: Traffic, rounds: u32) -> Result<(Counts, u32)> {
+    if traffic.kind.is_external() {
+        for burst in traffic.syns() {
+            let left = wire.exchange(burst.frames, traffic::is_for_external)?;
+            traffic.snat_ports.extend(left.iter().map(traffic::source_port));
+        }
+    }
     traffic.opening().into_iter().try_for_each(|burst| wire.send(burst))?;
     let stream = (traffic.kind == Kind::LocalUpload).then(|| wire.connect()).transpose()?;
     let mut all = Vec::new();
@@ -124,6 +136,11 @@ fn lowest(wire: &mut Wire<'_>, traffic: &Traffic, rounds: u32) -> Result<(Counts
         wire.counter.take()?;
         match &stream {
             Some(stream) => units = wire.upload(stream)?,
+            None if traffic.kind == Kind::FloodedSyn => {
+                for burst in bursts {
+                    wire.exchange(burst.frames, traffic::is_cookie)?;
+                }
+            }
             None => bursts.into_iter().try_for_each(|burst| wire.send(burst))?,
         }
         all.push((wire.counter.take()?, units));

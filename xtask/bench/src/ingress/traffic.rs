@@ -9,7 +9,10 @@ use shoal_tests::lab::daemon::DATA_PATH_PORT;
 use shoal_tests::testbed::packet::{Packet, frame};
 
 use super::guest::{ADDRESS, MAC};
-use super::ways::{FRONTEND, SERVER, SERVER_MAC, Way};
+use super::ways::{
+    EXTERNAL, EXTERNAL_FRONTEND, FLOODED_FRONTEND, FRONTEND, SERVER, SERVER_MAC, Way,
+};
+use crate::packet_socket::Head;
 use crate::sink::{Form, MARKER};
 
 /// Frames that the guest finds in its ring at once: three full polls, and less than any ring.
@@ -35,6 +38,11 @@ pub enum Kind {
     Large,
     /// Real TCP to a task of the guest.
     LocalUpload,
+    /// To and from an external backend. The other ways do the same in their first two rows.
+    ExternalRequest,
+    ExternalResponse,
+    /// A SYN that gets a cookie, and that no other node sees.
+    FloodedSyn,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,16 +87,21 @@ pub struct Traffic {
     pub neighbours: Neighbours,
     /// The first client that no other row has used.
     pub first_client: u32,
+    /// The port from which the guest has sent each client's SYN to the external backend.
+    pub snat_ports: Vec<u16>,
 }
 
 impl Kind {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 9] = [
         Self::Request,
         Self::Response,
         Self::Connection,
         Self::DirectReturn,
         Self::Large,
         Self::LocalUpload,
+        Self::ExternalRequest,
+        Self::ExternalResponse,
+        Self::FloodedSyn,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -99,6 +112,9 @@ impl Kind {
             Self::DirectReturn => "the same, direct return",
             Self::Large => "large segment",
             Self::LocalUpload => "large segment, local task",
+            Self::ExternalRequest => "small request, external backend",
+            Self::ExternalResponse => "small response, external backend",
+            Self::FloodedSyn => "SYN in a flood",
         }
     }
 
@@ -108,8 +124,15 @@ impl Kind {
             Self::Response | Self::Connection => !matches!(way, Way::IpvsDr | Way::XdpTx),
             Self::DirectReturn => way.is_shoal() || way == Way::IpvsDr,
             Self::Large => way != Way::XdpTx,
-            Self::LocalUpload => way.is_shoal(),
+            Self::LocalUpload
+            | Self::ExternalRequest
+            | Self::ExternalResponse
+            | Self::FloodedSyn => way.is_shoal(),
         }
+    }
+
+    pub const fn is_external(self) -> bool {
+        matches!(self, Self::ExternalRequest | Self::ExternalResponse)
     }
 }
 
@@ -117,22 +140,30 @@ impl Traffic {
     /// Clients that a row may use in each round.
     pub const CLIENTS: u32 = BURSTS * BURST;
 
-    /// Opens the connections that the rounds use.
+    /// The SYN of each client.
+    pub fn syns(&self) -> Vec<Burst> {
+        (0..BURSTS).flat_map(|nth| self.steps(&CONNECTION[..1], nth)).collect()
+    }
+
+    /// Opens the connections that the rounds use. Those to the external backend have had their
+    /// SYNs.
     pub fn opening(&self) -> Vec<Burst> {
-        let bursts = match self.kind {
-            Kind::Request | Kind::Response => 0..BURSTS,
-            Kind::Large => 0..1,
-            _ => 0..0,
+        let (bursts, first) = match self.kind {
+            Kind::Request | Kind::Response => (0..BURSTS, 0),
+            Kind::ExternalRequest | Kind::ExternalResponse => (0..BURSTS, 1),
+            Kind::Large => (0..1, 0),
+            _ => (0..0, 0),
         };
-        bursts.flat_map(|nth| self.steps(&CONNECTION[..3], nth)).collect()
+        bursts.flat_map(|nth| self.steps(&CONNECTION[first..3], nth)).collect()
     }
 
     /// The bursts of a round, and how many packets or connections those are.
     pub fn round(&self, round: u32) -> (Vec<Burst>, u32) {
         let each = |step| (0..BURSTS).flat_map(|nth| self.steps(&[step], nth)).collect();
         match self.kind {
-            Kind::Request => (each(CONNECTION[3]), Self::CLIENTS),
-            Kind::Response => (each(CONNECTION[4]), Self::CLIENTS),
+            Kind::Request | Kind::ExternalRequest => (each(CONNECTION[3]), Self::CLIENTS),
+            Kind::Response | Kind::ExternalResponse => (each(CONNECTION[4]), Self::CLIENTS),
+            Kind::FloodedSyn => (self.syns(), Self::CLIENTS),
             Kind::Connection | Kind::DirectReturn => (self.steps(&CONNECTION, round), BURST),
             Kind::Large | Kind::LocalUpload => {
                 ((0..BURSTS).map(|nth| self.runs(round * BURSTS + nth)).collect(), Self::CLIENTS)
@@ -174,10 +205,16 @@ impl Traffic {
 
     /// Where clients send their requests.
     fn target(&self) -> SocketAddrV4 {
-        if self.way == Way::Routing { SERVER } else { FRONTEND }
+        match self.kind {
+            _ if self.way == Way::Routing => SERVER,
+            Kind::ExternalRequest | Kind::ExternalResponse => EXTERNAL_FRONTEND,
+            Kind::FloodedSyn => FLOODED_FRONTEND,
+            _ => FRONTEND,
+        }
     }
 
     fn frame(&self, Step(direction, flags, [sequence, ack], size): Step, client: u32) -> Packet {
+        let index = (client - self.first_client) as usize;
         let client = Ipv4Addr::from_bits(FIRST_CLIENT.to_bits() + client);
         let client = SocketAddrV4::new(client, CLIENT_PORT);
         let segment = |frame: Packet, from: SocketAddrV4, to: SocketAddrV4| {
@@ -187,6 +224,10 @@ impl Traffic {
         let Neighbours { gateway, node: (node, node_mac) } = self.neighbours;
         match direction {
             Direction::Request => segment(frame(MAC, gateway), client, self.target()),
+            Direction::Response if self.kind.is_external() => {
+                let to = SocketAddrV4::new(ADDRESS, self.snat_ports[index]);
+                segment(frame(MAC, gateway), EXTERNAL, to)
+            }
             Direction::Response if self.way.is_shoal() => {
                 let inner =
                     segment(frame(NO_PREVIOUS_OWNERS, NO_PREVIOUS_OWNERS), FRONTEND, client);
@@ -201,10 +242,25 @@ impl Traffic {
         let Neighbours { gateway, node: (node, node_mac) } = self.neighbours;
         match self.way {
             _ if direction == Direction::Response => Form::response(gateway, self.target()),
+            _ if self.kind.is_external() => Form::request(gateway, EXTERNAL),
             Way::Routing | Way::Flowtable | Way::Ipvs => Form::request(SERVER_MAC, SERVER),
             Way::IpvsDr => Form::request(SERVER_MAC, FRONTEND),
             Way::Tc | Way::Xdp => Form::request(node_mac, FRONTEND).in_vxlan(node, VNI_INGRESS),
             Way::XdpTx => Form::request(gateway, FRONTEND),
         }
     }
+}
+
+/// Whether a frame of the guest is a test packet on its way to the external backend.
+pub fn is_for_external(head: &Head) -> bool {
+    head[36..38] == EXTERNAL.port().to_be_bytes() && head[48..50] == MARKER.to_be_bytes()
+}
+
+/// Whether it is the SYN-ACK of the flooded service.
+pub fn is_cookie(head: &Head) -> bool {
+    source_port(head) == FLOODED_FRONTEND.port() && head[47] == SYN | ACK
+}
+
+pub const fn source_port(head: &Head) -> u16 {
+    u16::from_be_bytes([head[34], head[35]])
 }

@@ -1,6 +1,7 @@
 //! What forwards in the guest, and how each is set up. They run in the order of [`Way::ALL`].
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -19,6 +20,10 @@ pub const NODE: &str = "n1";
 /// Where clients ask for the remote task or server, and for the guest's own task.
 pub const FRONTEND: SocketAddrV4 = SocketAddrV4::new(ADDRESS, 8080);
 pub const LOCAL_FRONTEND: SocketAddrV4 = SocketAddrV4::new(ADDRESS, 8081);
+/// The same for the external backend, which is on the client's host, and for the flooded service.
+pub const EXTERNAL_FRONTEND: SocketAddrV4 = SocketAddrV4::new(ADDRESS, 8082);
+pub const EXTERNAL: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 88, 0, 100), 9_000);
+pub const FLOODED_FRONTEND: SocketAddrV4 = SocketAddrV4::new(ADDRESS, 8083);
 /// The server behind the kernel's balancers. It needs no host, since the sink drops its packets.
 pub const SERVER: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 88, 0, 60), 80);
 pub const SERVER_MAC: Mac = [0x52, 0x54, 0, 0, 0, 0x60];
@@ -110,7 +115,7 @@ fn flowtable() -> String {
     )
 }
 
-/// Creates the cluster that the guest joins, with a service on each of the two nodes.
+/// Creates the cluster that the guest joins, with services on both nodes.
 pub fn form_cluster(lab: &Lab) -> Result<()> {
     lab.form()?;
     // The emulated NIC does not complete the checksums of packets in a tunnel.
@@ -121,6 +126,7 @@ pub fn form_cluster(lab: &Lab) -> Result<()> {
     let own = lab.host_dir(guest::NAME).join("bin/shoal").display().to_string();
     for (name, frontend, node, task) in [
         ("remote", FRONTEND, NODE, [image.as_str(), &binary]),
+        ("flooded", FLOODED_FRONTEND, NODE, [image.as_str(), &binary]),
         ("local", LOCAL_FRONTEND, guest::NAME, ["rootfs:/", &own]),
     ] {
         let create = format!(
@@ -130,7 +136,44 @@ pub fn form_cluster(lab: &Lab) -> Result<()> {
         let arguments = create.split(' ').chain(task).chain(["responder"]);
         lab.shoal(NODE, &arguments.collect::<Vec<_>>())?;
     }
-    Ok(())
+    lab.route_forged(NODE)
+}
+
+/// Runs `work` while the guest forwards to an external backend. The other rows run without one.
+pub fn with_external<T>(lab: &Lab, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let mut responder = Command::new(lab.binary());
+    responder.args(["responder", "--port", &EXTERNAL.port().to_string()]);
+    let _server = lab.background(CLIENT, &mut responder)?;
+    let create = format!(
+        "service create -d --name external -p {}:80 --backend {EXTERNAL} --stop-grace-period 1s \
+         --constraint node.hostname=={}",
+        EXTERNAL_FRONTEND.port(),
+        guest::NAME
+    );
+    lab.shoal(NODE, &Vec::from_iter(create.split(' ')))?;
+    wait_for("the external backend to respond", TIMEOUT, || ask(lab, EXTERNAL_FRONTEND))?;
+    let outcome = work()?;
+    lab.shoal(NODE, &["service", "rm", "external"])?;
+    Ok(outcome)
+}
+
+/// Runs `work` while a flood through the lab's node makes the guest send cookies.
+pub fn with_flood<T>(lab: &Lab, guest: &Guest, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let flood = lab.flood(vec![(lab.addr(NODE), FLOODED_FRONTEND.port()).into()], 1_000);
+    let cookies = || guest.sh("shoal network stats --reasons | grep -E '(tc|xdp)_cookie' || true");
+    let before = cookies()?;
+    wait_for("the guest to send cookies", TIMEOUT, || {
+        ask(lab, FLOODED_FRONTEND)?;
+        ensure!(cookies()? != before, "it sends none");
+        Ok(())
+    })?;
+    let outcome = work()?;
+    flood.stop()?;
+    Ok(outcome)
+}
+
+fn ask(lab: &Lab, frontend: SocketAddrV4) -> Result<()> {
+    lab.inside(CLIENT, || http::ask(frontend.into(), Duration::from_secs(5)))?.map(drop)
 }
 
 /// Starts the daemon, joins the cluster if need be, and waits until both services respond.
@@ -146,9 +189,7 @@ fn start_daemon(lab: &Lab, guest: &Guest, xdp: &str) -> Result<()> {
     let serves = || {
         let mode = guest.sh("shoal info --format '{{.Dataplane.xdp}}'")?;
         ensure!(mode == xdp, "XDP is {mode}");
-        [FRONTEND, LOCAL_FRONTEND].into_iter().try_for_each(|frontend| {
-            lab.inside(CLIENT, || http::ask(frontend.into(), Duration::from_secs(5)))?.map(drop)
-        })
+        [FRONTEND, LOCAL_FRONTEND].into_iter().try_for_each(|frontend| ask(lab, frontend))
     };
     wait_for("the services to respond", TIMEOUT, serves).map_err(|error| {
         error.context(guest.sh("tail -n 30 /run/log").unwrap_or_else(|error| error.to_string()))

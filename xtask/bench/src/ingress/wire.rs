@@ -12,10 +12,10 @@ use shoal_tests::lab::{CLIENT, Lab, SWITCH, wait_for};
 use shoal_tests::testbed::kernel;
 
 use super::counter::Counter;
-use super::guest::TAP;
+use super::guest::{MAC, TAP};
 use super::traffic::{Burst, LARGE};
 use super::ways::LOCAL_FRONTEND;
-use crate::packet_socket::PacketSocket;
+use crate::packet_socket::{Head, PacketSocket};
 use crate::redirect::attach_tc_at;
 use crate::sink;
 
@@ -61,6 +61,19 @@ impl<'a> Wire<'a> {
             forms[0]
         );
         Ok(())
+    }
+
+    /// Sends frames, and returns the one that each makes the guest send.
+    pub fn exchange(&self, frames: Vec<Vec<u8>>, is_it: fn(&Head) -> bool) -> Result<Vec<Head>> {
+        let listener = self.lab.inside(SWITCH, || PacketSocket::listening_on(TAP))??;
+        let (count, mut left) = (frames.len(), Vec::new());
+        self.fill_ring(count.try_into()?, || self.socket.send(frames.into_iter()).map(drop))?;
+        wait_for("the guest's frames", LOST, || {
+            left.extend(listener.received().filter(|it| it[6..12] == MAC && is_it(it)));
+            ensure!(left.len() == count, "it has sent {} for {count}", left.len());
+            Ok(())
+        })?;
+        Ok(left)
     }
 
     /// Opens a connection to the guest's task, and lets its windows grow.
