@@ -110,7 +110,8 @@ impl SynAck {
             acknowledged: syn.sequence.wrapping_add(1),
             flags: SYN | ACK,
         };
-        let window = if cookies.holds_data == 0 { segment::WINDOW } else { 0 };
+        // Zero if it holds data. With a branch, Linux 6.1 would verify all that follows twice.
+        let window = segment::WINDOW & (cookies.holds_data.wrapping_sub(1) & 0xffff) as u16;
         let own = Offer {
             mss: (cookies.mtu.wrapping_sub(F::HEADER + segment::HEADER) & 0xffff) as u16,
             scale: if offer.has_scale() { SCALE } else { Offer::NO_SCALE },

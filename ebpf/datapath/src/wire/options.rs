@@ -9,7 +9,7 @@ pub const OPTIONS_MAX: u32 = 40;
 /// They are followed by zeros, so that the start of any option can be read with its value.
 pub const BUFFER: usize = 56;
 /// Options that are read, with padding. No stack sends more than nine.
-const READ_MAX: usize = 16;
+const READ_MAX: usize = 12;
 
 const END: u8 = 0;
 const PADDING: u8 = 1;
@@ -170,7 +170,13 @@ mod tests {
             let offer = Offer { mss: 1_460, scale, has_sack: bits & 2 != 0 };
             let stamps = Stamps { value: 0x0102_0304, echo: 9, at: 8 };
             let stamps = if bits & 4 == 0 { Options::NONE.stamps } else { stamps };
-            let read = parsed(offer.words(stamps).map(u32::to_be_bytes).as_flattened());
+            // They have more padding than any stack sends, and than the programs read.
+            let words = offer.words(stamps).into_iter().filter(|word| *word != NOTHING);
+            let mut bytes = [END; 20];
+            for (to, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+                *to = word.to_be_bytes();
+            }
+            let read = parsed(&bytes);
             assert_eq!((read.offer, read.stamps), (offer, stamps));
         }
     }
