@@ -11,10 +11,11 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 35] = [
+const LOOPS: [&str; 36] = [
     "address",
     "announcer",
     "attached-containers",
+    "backend-names",
     "certificates",
     "chronicle",
     "compaction",
