@@ -143,9 +143,7 @@ impl State {
             });
             policy.cookies = backends.map(|it| it.number).collect();
             // A sticky client may be kept by any task, whichever owns its slot.
-            let service = self.services.get(&assigned.number.into());
-            let is_sticky = service.is_some_and(|it| it.affinity() == Affinity::ClientIp);
-            if is_sticky && policy.cookies.len() < members.len() {
+            if assigned.selection.is_by_client && policy.cookies.len() < members.len() {
                 policy.cookies.clear();
             }
         }

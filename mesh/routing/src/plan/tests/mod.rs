@@ -15,6 +15,7 @@ use crate::keys::address_bytes;
 use crate::keys::frontend_key;
 
 mod balancing;
+mod cookies;
 mod external;
 mod ingress;
 mod local_view;
