@@ -26,7 +26,7 @@ pub fn plan(seed: u64, length: usize) -> Plan {
         Feature::WrongClock => seed % 19 < 6,
         Feature::ProxyProtocol => seed.is_multiple_of(9),
         Feature::Connections => seed % 23 > 15,
-        Feature::Flood => seed % 29 > 23,
+        Feature::Flood => seed % 29 < 6,
         _ => dice.0.random(),
     });
     let mut plan = Plan { features: features.collect(), steps: Vec::new() };

@@ -30,12 +30,12 @@ mod fixed {
     const SEEDS: [&str; 2] = ["21", "117"];
 
     #[test]
-    fn the_seeds_draw_every_feature_of_a_lan_but_the_flood() {
+    fn the_seeds_draw_every_feature_of_a_lan() {
         let plans = SEEDS.map(|seed| chaos("cd", &["--dry-run", "--seed", seed]).1.remove(0));
         let lists =
             plans.iter().map(|it| it["Replay"].as_str().unwrap().split(' ').nth(4).unwrap());
         let features = std::collections::BTreeSet::from_iter(lists.flat_map(|it| it.split(',')));
-        assert_eq!(features.len(), 21, "{features:?}");
+        assert_eq!(features.len(), 22, "{features:?}");
     }
 
     #[test]

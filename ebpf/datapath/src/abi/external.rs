@@ -111,6 +111,9 @@ pub struct Account {
 #[repr(C, align(8))]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Splice {
+    /// The timestamps with which the server must get the header: the client's, and the echo of the
+    /// server's. Both are 0 on a connection without any.
+    pub header_stamps: [u32; 2],
     /// The sequence number of the client's first byte.
     pub client_start: u32,
     /// That of the server's first byte, as the client knows it.

@@ -34,7 +34,7 @@ pub use self::{
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 61;
+pub const ABI_VERSION: u32 = 62;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -68,7 +68,7 @@ const _: () = {
     assert!(size_of::<Forwarder>() == 72);
     assert!(size_of::<Binding>() == 80);
     assert!(size_of::<Account>() == 144);
-    assert!(size_of::<Splice>() == 32);
+    assert!(size_of::<Splice>() == 40);
     assert!(size_of::<Cookies>() == 40);
     assert!(size_of::<IpsecRules>() == 1_728);
     assert!(size_of::<Rejection>() == 8);

@@ -27,11 +27,28 @@ const SACK_SHIFT: u32 = 7;
 #[inline(always)]
 #[must_use]
 pub fn cookie_of<F: Family>(ip: &Ip<F>, sequence: u32, offer: Offer, key: [u64; 2]) -> u32 {
-    // Without a branch, each of which would multiply what the verifier follows.
-    let is_above = |size: &u16| u32::from(*size).wrapping_sub(u32::from(offer.mss) + 1) >> 31;
-    let size: u32 = SIZES[1..].iter().map(is_above).sum();
     let rest = u32::from(offer.scale) << SCALE_SHIFT | u32::from(offer.has_sack) << SACK_SHIFT;
-    signed(ip, sequence, size | rest, key)
+    signed(ip, sequence, size_index(offer.mss) | rest, key)
+}
+
+/// Four of the sizes in one word, because a program has no table of constants.
+const fn packed(from: usize) -> u64 {
+    let low = SIZES[from] as u64 | (SIZES[from + 1] as u64) << 16;
+    low | (SIZES[from + 2] as u64) << 32 | (SIZES[from + 3] as u64) << 48
+}
+
+/// The index of the largest size that does not exceed this one, or 0.
+///
+/// It compares four sizes with one subtraction: a lane keeps its highest bit unless its size is
+/// larger. Branches would multiply what the verifier follows.
+#[inline(always)]
+const fn size_index(mss: u16) -> u32 {
+    const ONES: u64 = 0x0001_0001_0001_0001;
+    // All sizes are even, so halves compare alike, and leave the highest bit free.
+    let lanes = (mss as u64 >> 1 | 0x8000).wrapping_mul(ONES);
+    let low = lanes.wrapping_sub(const { packed(0) >> 1 }) >> 15 & (ONES - 1);
+    let high = lanes.wrapping_sub(const { packed(4) >> 1 }) >> 15 & ONES;
+    (low.wrapping_add(high).wrapping_mul(ONES) >> 48) as u32
 }
 
 #[inline(always)]
@@ -73,11 +90,6 @@ fn is_valid<F: Family>(ip: &Ip<F>, header: Header, key: [u64; 2]) -> bool {
 /// What the client has offered, by the number that acknowledges its cookie.
 #[inline(always)]
 pub(crate) const fn offer_in(acknowledged: u32) -> Offer {
-    // In two words, because a program has no table of constants.
-    const fn packed(from: usize) -> u64 {
-        let low = SIZES[from] as u64 | (SIZES[from + 1] as u64) << 16;
-        low | (SIZES[from + 2] as u64) << 32 | (SIZES[from + 3] as u64) << 48
-    }
     let bits = acknowledged.wrapping_sub(1);
     let sizes = if bits & 4 == 0 { const { packed(0) } } else { const { packed(4) } };
     Offer {
@@ -95,11 +107,13 @@ pub(crate) struct SynAck {
 
 impl SynAck {
     /// Data in the SYN is not acknowledged, so the client sends it again.
+    ///
+    /// * `now` - in milliseconds.
     #[inline(always)]
     pub(crate) fn of<F: Family, P: Packet, T: CookieTables>(
         packet: &P,
         ip: &Ip<F>,
-        cookies: &Cookies,
+        (cookies, now): (&Cookies, u32),
         tables: &T,
     ) -> Self {
         let mut options = Options::NONE;
@@ -117,7 +131,7 @@ impl SynAck {
             scale: if offer.has_scale() { SCALE } else { Offer::NO_SCALE },
             has_sack: offer.has_sack,
         };
-        let stamps = Stamps { value: tables.milliseconds(), echo: stamps.value, ..stamps };
+        let stamps = Stamps { value: now, echo: stamps.value, ..stamps };
         let shape = Shape { window, options: 20 };
         Self { header: (header, shape), options: Data::of_words(own.words(stamps)) }
     }
@@ -141,6 +155,14 @@ mod tests {
             let offer = Offer { mss, scale, has_sack: scale > 7 };
             let cookie = cookie_of(&Ip::<V4>::none(), 100, offer, KEY);
             assert_eq!(offer_in(ack(cookie).acknowledged), Offer { mss: kept, ..offer });
+        }
+    }
+
+    #[test]
+    fn every_mss_is_rounded_down_to_the_next_size() {
+        for mss in 0..=u16::MAX {
+            let expected = SIZES.iter().rposition(|size| *size <= mss).unwrap_or(0);
+            assert_eq!(size_index(mss) as usize, expected, "{mss}");
         }
     }
 

@@ -5,7 +5,7 @@ use crate::{
     abi::{Cookies, RETURN_BY_XDP},
     cookie::SynAck,
     hooks::reply_xdp::way_back,
-    hooks::verdict_xdp::{pass, weight},
+    hooks::verdict_xdp::{parse_tcp, pass, weight},
     lb::select::service_of,
     respond::{segment, tcp_reset},
     tunnel::next_hop,
@@ -34,18 +34,20 @@ fn answer<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Option<
     if !config.may_send_cookies(tables.now()) {
         return Some(Verdict::GENERAL_XDP);
     }
-    let ip = F::parse(packet).ok()?;
+    let ip = parse_tcp::<F, _>(packet)?;
     (tcp_reset::is_due(&ip) && ip.source != ip.destination && ip.length <= LONGEST).then_some(())?;
     let service = service_of(&ip, tables)?;
     let ends = [&F::wide(ip.destination), &F::wide(ip.source)];
-    let macs = way_back::<F, _, _>((packet, packet.interface()), ends, true, config, tables)?;
+    let now = tables.milliseconds();
+    let macs =
+        way_back::<F, _, _>((packet, packet.interface()), ends, (now, true), config, tables)?;
     next_hop::is_addressed(packet, macs).then_some(())?;
-    let (ip, cookies) = (F::parse(packet).ok()?, tables.cookies(service)?);
+    let cookies = tables.cookies(service)?;
     next_hop::write(packet.head_mut::<{ eth::LEN }>()?, macs);
     // Before the reply, across which these values would need too much stack.
     tables.count_cookie(service, Cookies::SENT);
     tables.count_service(service, weight(packet));
-    let SynAck { header, options } = SynAck::of(packet, &ip, cookies, tables);
+    let SynAck { header, options } = SynAck::of(packet, &ip, (cookies, now), tables);
     if segment::reply_in_xdp(packet, &ip, header, &options).is_none() {
         tables.count_constant(Reason::XdpRefused, None, weight(packet));
         return Some(Verdict::DROP);

@@ -17,7 +17,7 @@ use crate::{
     external::translate::{decrement_hop_limit, translate_in_xdp},
     external::{account, binding},
     hooks::reply_xdp::way_back,
-    hooks::verdict_xdp::{pass, weight},
+    hooks::verdict_xdp::{parse_tcp, pass, weight},
     lb::select::Choice,
     nat::snat_port::response_key,
     tunnel::next_hop,
@@ -87,12 +87,11 @@ fn conclude<P: Frame, T: Tables>(
 /// `None`, with nothing changed, for a segment that TC must handle.
 #[inline(always)]
 fn request<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Option<()> {
-    let (request, ip) = (tables.handover()?, F::parse(packet).ok()?);
+    let (request, ip) = (tables.handover()?, parse_tcp::<F, _>(packet)?);
     let endpoint = tables.endpoint_on(0, request.mac()).filter(|it| it.ifindex == FORWARDER)?;
     let key = FlowKey { task: F::wide(F::address_of(endpoint)?), ..request.key(&ip) };
     let mut flow = Flow::default();
     (tables.probe(&key, &mut flow) == Lookup::Found).then_some(())?;
-    let ip = F::parse(packet).ok()?;
     let segment =
         Segment { flags: tcp_flags(packet, &ip), node: request.ingress, ..<_>::default() };
     let is_steady = flow.node == segment.node
@@ -108,7 +107,7 @@ fn request<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Option
     let ports = both_ports(u16::from_be(snat.port), u16::from_be(snat.remote_port));
     send::<F, _, _>(
         packet,
-        Side::Client,
+        (&ip, Side::Client),
         (snat, binding),
         ([&binding.source, &snat.remote], ports),
         tables,
@@ -120,12 +119,12 @@ fn request<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Option
 /// As above.
 #[inline(always)]
 fn response<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Option<()> {
-    let ip = F::parse(packet).ok()?;
+    let ip = parse_tcp::<F, _>(packet)?;
     let snat = response_key(&ip);
     let binding = tables.binding(&snat).filter(|it| F::narrow(&it.source) == ip.destination)?;
     let mut flow = Flow::default();
     (tables.probe(&binding.flow, &mut flow) == Lookup::Found).then_some(())?;
-    let (ip, config) = (F::parse(packet).ok()?, tables.config()?);
+    let config = tables.config()?;
     // A client with marks may be on this host, or behind another interface.
     let is_steady = flow.node == config.node
         && flow.state().ignores_response(tcp_flags(packet, &ip))
@@ -133,14 +132,14 @@ fn response<F: Family, P: Frame, T: Tables>(packet: &mut P, tables: &T) -> Optio
     is_steady.then_some(())?;
     let ports = both_ports(u16::from_be(flow.frontend_port), u16::from_be(flow.client_port));
     let ends = [&flow.frontend, &binding.flow.client];
-    send::<F, _, _>(packet, Side::Task, (&snat, binding), (ends, ports), tables)
+    send::<F, _, _>(packet, (&ip, Side::Task), (&snat, binding), (ends, ports), tables)
 }
 
 /// Gives a segment these addresses and ports, and the MACs of its next hop.
 #[inline(always)]
 fn send<F: Family, P: Frame, T: Tables>(
     packet: &mut P,
-    side: Side,
+    (ip, side): (&Ip<F>, Side),
     (snat, binding): (&SnatKey, &Binding),
     (ends, ports): ([&Address; 2], u32),
     tables: &T,
@@ -150,13 +149,13 @@ fn send<F: Family, P: Frame, T: Tables>(
         && binding.extensions & Binding::SPLICED == 0
         && is_mapped(ends[1]) != F::IS_IPV6;
     is_plain.then_some(())?;
-    let macs = way_back::<F, _, _>((packet, packet.interface()), ends, false, config, tables)?;
+    let when = (tables.milliseconds(), false);
+    let macs = way_back::<F, _, _>((packet, packet.interface()), ends, when, config, tables)?;
     next_hop::is_addressed(packet, macs).then_some(())?;
     next_hop::write(packet.head_mut::<{ eth::LEN }>()?, macs);
-    let ip: Ip<F> = F::parse(packet).ok()?;
-    translate_in_xdp(packet, &ip, (ends, ports))?;
-    binding::track(packet, (&ip, side), (snat, binding), tables);
-    account::note(packet, (&ip, side), binding, tables);
+    translate_in_xdp(packet, ip, (ends, ports))?;
+    binding::track(packet, (ip, side), (snat, binding), tables);
+    account::note(packet, (ip, side), binding, tables);
     tables.count_forwarded(TaskKey::of(&binding.flow), side, weight(packet));
     Some(())
 }

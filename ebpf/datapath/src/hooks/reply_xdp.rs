@@ -129,19 +129,21 @@ fn to_client<F: Family, P: Frame, T: Tables>(
 ) -> Option<Macs> {
     // A reply leaves only with an address of this node as its source.
     (config.flags_of(source).is_some() || tables.serves(source)).then_some(())?;
-    way_back::<F, _, _>((packet, interface), [source, client], is_syn_ack, config, tables)
+    let when = (tables.milliseconds(), is_syn_ack);
+    way_back::<F, _, _>((packet, interface), [source, client], when, config, tables)
 }
 
 /// The MACs with which a packet of this node leaves by the interface that this one came in by.
+///
+/// * `now` - in milliseconds.
 #[inline(always)]
 pub(crate) fn way_back<F: Family, P: Frame, T: Tables>(
     (packet, interface): (&P, u32),
     ends: [&Address; 2],
-    is_syn_ack: bool,
+    (now, is_syn_ack): (u32, bool),
     config: &Config,
     tables: &T,
 ) -> Option<Macs> {
-    let now = tables.milliseconds();
     let route = Route::of::<F, _>(ends, interface, (config, now), tables);
     let look_up = || packet.next_hop(config.vxlan, &route.query::<F>());
     tables.with_next_hop(

@@ -24,14 +24,12 @@ pub(super) const fn length<F: Family>() -> u8 {
     if F::IS_IPV6 { 52 } else { 28 }
 }
 
-/// Replaces a request by the header.
-///
-/// * `stamps` - as the server must get them. With its own SYN cookies, they hold its options.
+/// Replaces a request by the header. If the server uses SYN cookies of its own, the echoed
+/// timestamp holds the connection's options.
 #[inline(always)]
 pub(super) fn write<F: Family, P: Skb, T: SpliceTables>(
     packet: &mut P,
     (key, splice): (&FlowKey, &Splice),
-    stamps: &Stamps,
     tables: &T,
 ) -> Result<(), Reason> {
     // A connection to the forwarder's own address may have no flow.
@@ -43,6 +41,8 @@ pub(super) fn write<F: Family, P: Skb, T: SpliceTables>(
     let (sequence, acknowledged) = (splice.header_start(), splice.server_start);
     let shape = Shape { window: splice.window_for_server(splice.window), options: 12 };
     let header = (Header { sequence, acknowledged, flags: PSH | ACK }, shape);
+    let [value, echo] = splice.header_stamps;
+    let stamps = Stamps { value, echo, at: value | echo };
     let ([a, b, c], [d, e, f]) = (stamps.words(), SIGNATURE);
     let (from, to) = (words(&key.client), words(server));
     if F::IS_IPV6 {

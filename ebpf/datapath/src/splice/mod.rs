@@ -4,7 +4,7 @@
 //!
 //! * The server gets a SYN whose number is lower by the header's length, so the client's bytes keep
 //!   their numbers. The client's first ACK becomes the header. If that is lost, the server's next
-//!   segment shows it, and is answered with the header.
+//!   segment shows it, even if it is a reset, and is answered with the header.
 //! * The server's numbers are shifted, and with them the client's acknowledgements and SACK blocks.
 //!   The client never learns the real ones, which may be a SYN cookie of the server's own: with
 //!   that, it could open a connection whose header it writes itself.

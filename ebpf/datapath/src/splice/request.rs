@@ -95,13 +95,14 @@ pub(crate) fn segment<F: Family, P: Skb, T: SpliceTables>(
             return Err(Reason::SpliceUnexpected);
         }
         let window = segment::window::<F, _>(packet);
+        let stamps = [options.stamps.value, options.stamps.echo.wrapping_add(splice.stamp_shift)];
         tables.edit_splice(key, |it| {
             (it.window, it.phase) = (window, it.phase.max(Splice::CONFIRMED));
+            it.header_stamps = stamps;
         });
         let splice = tables.splice(key).ok_or(Reason::SpliceLost)?;
         if is_bare && splice.header != 0 {
-            options.stamps.echo = options.stamps.echo.wrapping_add(splice.stamp_shift);
-            return header::write::<F, _, _>(packet, (key, splice), &options.stamps, tables);
+            return header::write::<F, _, _>(packet, (key, splice), tables);
         }
     }
     if flags & FIN != 0 {

@@ -15,6 +15,8 @@ use crate::{
 
 /// A server that answers the header and never takes it would keep a packet circling.
 const REPEATS_MAX: u32 = 64;
+/// Each segment of the client's initial window may cause a reset that is not final.
+const RESETS_MAX: u32 = 16;
 
 /// Translates a server's segment, or answers it. Returns who gets the packet.
 #[inline(always)]
@@ -43,12 +45,17 @@ pub(crate) fn segment<F: Family, P: Skb, T: SpliceTables>(
         && splice.header != 0
         && flags & RST == 0
         && !has_reached(acknowledged, splice.client_start);
-    if lacks_header {
+    if lacks_header || is_early_reset(splice, sequence, flags) {
         (splice.repeats < REPEATS_MAX).then_some(()).ok_or(Reason::SpliceUnexpected)?;
-        tables.edit_splice(key, |it| it.repeats += 1);
-        core::mem::swap(&mut options.stamps.value, &mut options.stamps.echo);
+        tables.edit_splice(key, |it| {
+            it.repeats += 1;
+            if lacks_header {
+                it.header_stamps = [options.stamps.echo, options.stamps.value];
+            }
+        });
+        let splice = tables.splice(key).ok_or(Reason::SpliceUnexpected)?;
         turn_around::<F, _>(packet)?;
-        header::write::<F, _, _>(packet, (key, splice), &options.stamps, tables)?;
+        header::write::<F, _, _>(packet, (key, splice), tables)?;
         return Ok(Side::Task);
     }
     if flags & SYN != 0 {
@@ -66,6 +73,20 @@ pub(crate) fn segment<F: Family, P: Skb, T: SpliceTables>(
         add_to_option::<F, _>(packet, options.stamps.at, splice.stamp_shift.wrapping_neg())?;
     }
     Ok(Side::Client)
+}
+
+/// Whether a reset may only mean that the client's data has arrived before the header.
+///
+/// A server that uses SYN cookies has no connection until the header arrives, and resets all other
+/// segments. An open connection's reset has an ACK. If the header was merely overtaken, its ACK may
+/// come before the reset.
+#[inline(always)]
+const fn is_early_reset(splice: &Splice, sequence: u32, flags: u8) -> bool {
+    flags & (RST | ACK) == RST
+        && splice.header != 0
+        && sequence == splice.server_start
+        && splice.acknowledged == splice.client_start
+        && splice.repeats < RESETS_MAX
 }
 
 /// Handles a segment that comes before both handshakes are complete. `None` for the SYN-ACK after a

@@ -25,7 +25,8 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
     let ip = ip.ok_or(Reason::TcMalformed)?;
     let service = service_of(&ip, tables).ok_or(Reason::NotReady)?;
     let cookies = tables.cookies(service).ok_or(Reason::NotReady)?;
-    let SynAck { header, options } = SynAck::of(packet, &ip, cookies, tables);
+    let SynAck { header, options } =
+        SynAck::of(packet, &ip, (cookies, tables.milliseconds()), tables);
     if !segment::reply_with(packet, &ip, header, &options) {
         return Err(Reason::TcRefused);
     }

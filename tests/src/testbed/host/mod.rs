@@ -1,5 +1,7 @@
 //! Runs a case on the library: a packet in a vector, tables in collections.
 
+#[cfg(test)]
+mod accept;
 mod buffer;
 mod external;
 mod memory;

@@ -197,7 +197,7 @@ fn for_server(tcp: Setup) -> Vec<Case> {
             "or it is answered with the header",
             (syn_ack(start), Splice { header, ..connecting }),
             SENT,
-            (proxy, Splice { header, repeats: 1, ..confirmed }),
+            (proxy, Splice { header, repeats: 1, header_stamps: [8, 300], ..confirmed }),
         ),
         step(
             "a response gets the cookie's numbers, timestamps and window scale",

@@ -61,6 +61,7 @@ impl Setup {
             server_start: if phase == Splice::CONNECTING { 0 } else { REAL },
             acknowledged: OWN,
             window: if phase >= Splice::CONFIRMED { 500 } else { 0 },
+            header_stamps: if phase >= Splice::CONFIRMED { [8, 3] } else { [0; 2] },
             header: if self.client6 { 52 } else { 28 },
             phase,
             ..Splice::default()
@@ -156,13 +157,25 @@ fn losses(tcp: Setup) -> Vec<Case> {
     let from_server = |flags, sequence| {
         with_options(tcp.response(flags).numbers(sequence, start), &stamps(3, 8), b"")
     };
-    let again = (header, Splice { repeats: 1, ..confirmed });
+    let again = (header.clone(), Splice { repeats: 1, ..confirmed });
+    let (open, reset) = (tcp.splice(Splice::OPEN), tcp.response(RST).numbers(REAL, 0));
+    let final_reset = |name, flags, splice: Splice| {
+        tcp.step(
+            name,
+            (tcp.response(flags).numbers(REAL, 0), splice),
+            RETURNED,
+            (tcp.returned(flags).numbers(SHOWN, 0), Splice { ends: [0, CLOSED], ..splice }),
+        )
+    };
     vec![
         tcp.step(
             "data that has overtaken the ACK goes on",
             (tcp.request(ACK).numbers(OWN, SHOWN).window(500).payload(b"GET"), answered),
             SENT,
-            (tcp.passed(ACK).numbers(OWN, REAL).window(500).payload(b"GET"), confirmed),
+            (
+                tcp.passed(ACK).numbers(OWN, REAL).window(500).payload(b"GET"),
+                Splice { header_stamps: [0; 2], ..confirmed },
+            ),
         ),
         tcp.step(
             "the server's duplicate ACK gets the header",
@@ -174,8 +187,22 @@ fn losses(tcp: Setup) -> Vec<Case> {
             "so does its repeated SYN-ACK",
             (from_server(SYN | ACK, REAL - 1), confirmed),
             SENT,
-            again,
+            again.clone(),
         ),
+        tcp.step("and a reset of the early data", (reset.clone(), confirmed), SENT, again),
+        tcp.step(
+            "also if the header's ACK has overtaken that reset",
+            (reset, open),
+            SENT,
+            (header, Splice { repeats: 1, ..open }),
+        ),
+        final_reset("a server that keeps resetting means it", RST, Splice { repeats: 16, ..open }),
+        final_reset(
+            "so does one that has taken data",
+            RST,
+            Splice { acknowledged: OWN + 1, ..open },
+        ),
+        final_reset("and one that aborts an open connection", RST | ACK, confirmed),
         tcp.dropped(
             "but not for ever",
             &from_server(ACK, REAL),

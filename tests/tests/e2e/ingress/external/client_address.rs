@@ -67,6 +67,28 @@ fn nginx_sees_the_client_and_gets_whole_files_under_loss() {
 }
 
 #[test]
+fn a_server_with_syn_cookies_of_its_own_resets_no_connection_whose_header_is_lost() {
+    needs_root!();
+    let (cluster, _servers) = cluster("xk");
+    let lab = &cluster.lab;
+    let _nginx = cluster.must(lab.nginx_with("n3", 81, "proxy_protocol", NGINX));
+    let frontends = create_both(&cluster, 81, "--ready http:81/ --ready-failures 50");
+    cluster.must(lab.set_sysctl("n3", "net/ipv4/tcp_syncookies", "2"));
+    // Every other header is lost.
+    let rules = "add table inet lossy
+        add chain inet lossy in { type filter hook input priority -10; }
+        add rule inet lossy in tcp dport 81 @ih,0,32 0x0d0a0d0a numgen inc mod 2 0 counter drop";
+    cluster.must(lab.sh("n3", &format!("echo '{rules}' | nft -f -")));
+    for frontend in frontends.iter().cycle().take(20) {
+        let size = format!("curl -fsSgm20 'http://{frontend}/big' | wc -c");
+        assert_eq!(cluster.must(lab.sh(CLIENT, &size)).trim(), "1000000", "{frontend}");
+    }
+    let listed = cluster.must(lab.sh("n3", "nft list table inet lossy"));
+    let lost = listed.split_once("packets ").and_then(|(_, it)| it.split(' ').next()?.parse().ok());
+    assert!(lost >= Some(10_u32), "{listed}");
+}
+
+#[test]
 fn haproxy_logs_the_client_of_a_server_that_speaks_first_under_loss() {
     needs_root!();
     let (cluster, _servers) = cluster("xh");
