@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use shoal_api::{NodeState, Service, ServiceMode, Task, TaskState, UpdateState, failures};
+use shoal_api::{
+    ErrorReason, NodeState, Service, ServiceMode, Task, TaskState, UpdateState, failures,
+};
 use shoal_docker_model::human::ago;
 
 use crate::finding::{Area, Finding, Severity};
@@ -80,7 +82,7 @@ fn update(state: &Snapshot, service: &Service) -> Option<Finding> {
             )
         }
         UpdateState::RollbackCompleted => {
-            let why = (status.reason() == shoal_api::ErrorReason::CanaryFailed)
+            let why = (status.reason() == ErrorReason::CanaryFailed)
                 .then(|| status.message.clone())
                 .or(failure)?;
             let at = status.completed_at_ns;
@@ -191,6 +193,13 @@ fn hidden_clients(state: &Snapshot, service: &Service) -> Option<Finding> {
     Some(Area::Listener.ok(service.name(), message).fix(remedy))
 }
 
+/// Whether its check elects a primary, as `--on-unready reset` suggests, and one server passes it.
+fn has_primary(state: &Snapshot, service: &Service) -> bool {
+    let serving = state.tasks(service).filter(|it| state.runs(it) && !it.is_not_ready());
+    service.balancing().resets_unready
+        && BTreeSet::from_iter(serving.filter_map(Task::external_backend)).len() == 1
+}
+
 fn backend(state: &Snapshot, service: &Service, address: &str) -> Option<Finding> {
     let own = || {
         state.tasks(service).filter(|it| {
@@ -201,6 +210,12 @@ fn backend(state: &Snapshot, service: &Service, address: &str) -> Option<Finding
     let severity = if is_served { Severity::Warning } else { Severity::Error };
     let why = newest_error(state, own())
         .or_else(|| (!is_served).then(|| format!("{address}: no node has checked it")))?;
+    let has_refused =
+        |it: &Task| it.status.as_ref().is_some_and(|it| it.reason() == ErrorReason::CheckRefused);
+    if has_primary(state, service) && own().next().is_some() && own().all(has_refused) {
+        let message = format!("external backend {why}, as is normal for a standby");
+        return Some(Area::Service.ok(service.name(), message));
+    }
     let finding =
         Area::Service.finding(severity, service.name(), format!("external backend {why}"));
     Some(finding.fix(

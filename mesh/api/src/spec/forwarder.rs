@@ -53,14 +53,17 @@ impl ServiceSpec {
         if given.host.is_empty() && probe.kind.has_host() {
             given.host.clone_from(&backend.name);
         }
+        Some(ReadinessCheck { probe: probe.to_string(), ..given.for_servers() })
+    }
+}
+
+impl ReadinessCheck {
+    /// The check with the timing that it has for external backends.
+    #[must_use]
+    pub fn for_servers(self) -> Self {
         let period = |nanos| if nanos == 0 { CHECK_PERIOD_NS } else { nanos };
-        Some(ReadinessCheck {
-            probe: probe.to_string(),
-            interval_ns: period(given.interval_ns),
-            timeout_ns: period(given.timeout_ns),
-            start_period_ns: 0,
-            ..given
-        })
+        let (interval_ns, timeout_ns) = (period(self.interval_ns), period(self.timeout_ns));
+        Self { interval_ns, timeout_ns, start_period_ns: 0, ..self }
     }
 }
 

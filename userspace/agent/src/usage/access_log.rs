@@ -38,7 +38,17 @@ impl Sink {
         Arc::new_cyclic(|sink| {
             let (sender, sink) = (DirectSender::new(receiver.clone()), sink.clone());
             let (name, count) = (service.clone(), Arc::clone(&untold));
-            let writer = Writer { service: name, sender, sink, untold: count, is_failing: false };
+            let driver = task.spec.as_ref().and_then(|it| it.log_driver.as_ref());
+            let destination = driver.map(|it| it.options.get("syslog-address").unwrap_or(&it.name));
+            let destination = destination.cloned().unwrap_or_default();
+            let writer = Writer {
+                service: name,
+                destination,
+                sender,
+                sink,
+                untold: count,
+                is_failing: false,
+            };
             let thread = std::thread::Builder::new().name("access-log".into());
             if let Err(error) = thread.spawn(move || writer.run(&accounts)) {
                 tracing::error!(%error, "cannot write the access log of service {service}");
@@ -59,6 +69,8 @@ impl Sink {
 /// The thread's side.
 struct Writer {
     service: String,
+    /// As the user has named it.
+    destination: String,
     sender: DirectSender,
     sink: Weak<Sink>,
     untold: Arc<AtomicU64>,
@@ -89,7 +101,8 @@ impl Writer {
                 continue;
             }
             if !std::mem::replace(&mut self.is_failing, true) {
-                tracing::warn!(%error, "cannot send the access log of service {}", self.service);
+                let (service, destination) = (&self.service, &self.destination);
+                tracing::warn!(%error, "cannot send the access log of {service} to {destination}");
             }
             (self.sink.strong_count() > 0).then_some(())?;
             std::thread::sleep(RETRY_INTERVAL);

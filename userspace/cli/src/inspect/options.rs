@@ -139,10 +139,12 @@ impl From<&TaskSpec> for TaskOptions {
     fn from(spec: &TaskSpec) -> Self {
         let after = spec.placement.as_ref().and_then(|it| it.reschedule_after_ns);
         let after = after.map(|ns| if ns == NEVER_NS { "never".into() } else { go_duration(ns) });
+        let has_image = spec.container.as_ref().is_some_and(|it| !it.image.is_empty());
+        let check = spec.readiness.clone().map(|it| if has_image { it } else { it.for_servers() });
         Self {
             placement: Placement { reschedule_after: after },
             volume_overlap: spec.volume_overlap.then(|| "allow".to_owned()),
-            readiness: spec.readiness.as_ref().map(|it| Readiness {
+            readiness: check.as_ref().map(|it| Readiness {
                 check: it.probe.clone(),
                 interval: nanos(it.interval()),
                 timeout: nanos(it.timeout()),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use shoal_api::{Task, TaskState};
+use shoal_api::{Service, Task, TaskState};
 
 /// More nodes are only counted.
 const NAMES_MAX: usize = 3;
@@ -46,6 +46,13 @@ pub(super) fn merge(
         tasks.push(all.swap_remove(0));
     }
     merged
+}
+
+/// The mark of a standby's row.
+pub(super) fn standby(service: &Service, task: &Task) -> Option<String> {
+    let address = task.external_backend()?;
+    let server = service.servers().into_iter().find(|it| it.address == address)?;
+    (server.standby != 0).then(|| format!("standby {}", server.standby))
 }
 
 #[cfg(test)]

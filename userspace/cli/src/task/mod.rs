@@ -300,7 +300,9 @@ fn render(mut tasks: Vec<Task>, names: &Names<'_>, list: &List, now_ns: u64) -> 
         let is_canary = service.is_some_and(|service| service.is_canary(task));
         let is_stopped = !is_older && service.is_some_and(|it| it.is_slot_stopped(task.slot));
         let merged = names.merged.and_then(|it| it.get(&task.id));
+        let standby = service.and_then(|it| backends::standby(it, task));
         let marks = [
+            standby.as_deref(),
             is_canary.then_some("canary"),
             is_stopped.then_some("stopped"),
             merged.map_or_else(|| task.traffic(), |it| it.traffic.as_deref()),

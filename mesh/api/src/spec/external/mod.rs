@@ -98,8 +98,8 @@ pub fn list(text: &str) -> Result<Vec<ExternalBackend>, String> {
     for word in text.split(|it: char| it == ',' || it.is_whitespace()).filter(|it| !it.is_empty()) {
         let option = match word {
             "standby" => Some((word, "1")),
-            // HAProxy's words must not be taken for host names.
-            "backup" | "send-proxy" | "send-proxy-v2" => Some((word, "")),
+            // HAProxy's words, and an option without its value, must not be taken for host names.
+            "backup" | "proxy" | "send-proxy" | "send-proxy-v2" => Some((word, "")),
             _ => word.split_once('='),
         };
         match (option, backends.last_mut()) {
@@ -109,7 +109,9 @@ pub fn list(text: &str) -> Result<Vec<ExternalBackend>, String> {
             (Some(("standby", value)), Some(last)) => {
                 last.standby = checked_standby(value.parse().unwrap_or(u32::MAX))?;
             }
-            (Some(("proxy", "v2")), Some(last)) => last.proxy_protocol = true,
+            (Some(("proxy", version @ ("v2" | "none"))), Some(last)) => {
+                last.proxy_protocol = version == "v2";
+            }
             (Some(_), _) => {
                 return Err(format!("unexpected \"{}\": {FORM}", escape::terminal(word)));
             }

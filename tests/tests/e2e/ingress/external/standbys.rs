@@ -45,6 +45,9 @@ fn no_connection_reaches_a_server_that_refuses_its_check_and_a_former_primary_lo
         fs::write(role(new), "").unwrap();
     }
     await_served_by(&cluster, "n2", &["n4"]);
+    await_listing(&cluster, "doctor old", "as is normal for a standby", 2);
+    let format = "{{.Spec.TaskTemplate.Readiness.Interval}}";
+    assert_eq!(shoal(&cluster, &format!("service inspect -f {format} old")).trim(), "500000000");
 }
 
 #[test]
@@ -53,6 +56,7 @@ fn standbys_take_over_one_at_a_time() {
     let (cluster, mut servers) = cluster("xo");
     create(&cluster, "--backend 10.88.0.3 --backend 10.88.0.4,standby=2 --backend fd88::5,standby");
     await_served_by(&cluster, "n2", &["n3"]);
+    await_listing(&cluster, "service ps old", "(standby ", 2);
     drop(servers.remove(0));
     await_served_by(&cluster, "n2", &["n5"]);
     drop(servers.pop());

@@ -90,5 +90,7 @@ mod tests {
         let after = |text: &str| text.parse::<Added>().unwrap().in_place_of(&old).to_string();
         assert_eq!(after("10.1.0.5,weight=0"), "10.1.0.5,weight=0,standby=2,proxy=v2");
         assert_eq!(after("10.1.0.5,standby=0"), "10.1.0.5,proxy=v2");
+        assert_eq!(after("10.1.0.5,proxy=none"), "10.1.0.5,standby=2");
+        assert!("10.1.0.5,proxy".parse::<Added>().unwrap_err().contains(",proxy=v2"));
     }
 }
