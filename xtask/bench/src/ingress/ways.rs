@@ -154,6 +154,11 @@ pub fn with_external<T>(lab: &Lab, work: impl FnOnce() -> Result<T>) -> Result<T
     wait_for("the external backend to respond", TIMEOUT, || ask(lab, EXTERNAL_FRONTEND))?;
     let outcome = work()?;
     lab.shoal(NODE, &["service", "rm", "external"])?;
+    // The next row would else take this service's responses for those of its own.
+    wait_for("its port to close", TIMEOUT, || {
+        ensure!(ask(lab, EXTERNAL_FRONTEND).is_err(), "it responds");
+        Ok(())
+    })?;
     Ok(outcome)
 }
 
