@@ -122,7 +122,7 @@ impl Finding {
     }
 
     /// Whether `shoal doctor` reports it. A task's fault is reported once, with its service.
-    pub(crate) fn is_problem(&self) -> bool {
+    pub fn is_problem(&self) -> bool {
         self.severity != Severity::Ok && !matches!(self.node.as_deref(), Some((_, State::Task)))
     }
 

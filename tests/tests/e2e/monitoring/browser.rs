@@ -47,6 +47,13 @@ impl<'a> Browser<'a> {
         self.call("POST", "/url", &json!({ "url": url })).map(drop)
     }
 
+    /// Goes on in a new tab, which shares no session storage with the others.
+    pub fn open_in_new_tab(&self, url: &str) -> Result<()> {
+        let tab = self.call("POST", "/window/new", &json!({ "type": "tab" }))?;
+        self.call("POST", "/window", &json!({ "handle": tab["handle"] }))?;
+        self.open(url)
+    }
+
     pub fn evaluate(&self, expression: &str) -> Result<Value> {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
         self.call("POST", "/execute/sync", &script)

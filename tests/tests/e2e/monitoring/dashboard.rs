@@ -110,6 +110,40 @@ fn the_page_shows_traffic_a_killed_node_and_markup_as_text() {
 }
 
 #[test]
+fn the_page_shows_why_a_service_crashes_also_in_a_new_tab() {
+    needs_root!();
+    let cluster = &Cluster::up("dc", 1);
+    let ((_dashboard, url), browser) =
+        (serve(cluster), &cluster.must(Browser::start(&cluster.lab)));
+    let create = ["service", "create", "-qd", "--name", "crash", "--restart-delay", "1s"];
+    let task = [cluster.lab.image_of_tools(), "sh", "-c", "echo no database; exit 3"];
+    cluster.shoal(&[&create[..], &task].concat());
+    cluster.must(browser.open(&url));
+    sees(cluster, browser, "td .name", |it| it == ["crash"]);
+    let link = cluster.must(browser.evaluate("document.querySelector('td .name').href"));
+
+    cluster.must(browser.press("/absent"));
+    sees(cluster, browser, ".empty", containing("No service matches"));
+    cluster.must(browser.evaluate("document.querySelector('nav a').click()"));
+    sees(cluster, browser, "td .name", |it| it == ["crash"]);
+    assert_eq!(cluster.must(browser.evaluate("document.getElementById('filter').value")), "");
+
+    cluster.must(browser.open_in_new_tab(link.as_str().unwrap()));
+    sees(cluster, browser, "[aria-label='Failed tasks'] li", |it| {
+        it.len() == 1 && ["on n1", " times)", "(3)"].iter().all(|part| it[0].contains(part))
+    });
+    sees(cluster, browser, ".log", containing("crash.1 (failed)no database"));
+    cluster.must(browser.evaluate("location.hash = 'view=health'"));
+    sees(cluster, browser, "[aria-label=Findings] li", containing("errorcrash"));
+    cluster.must(browser.evaluate("location.hash = 'view=events'"));
+    sees(cluster, browser, "[aria-label=Events] li", |it| {
+        it.iter().filter(|row| row.contains("task fail")).count() == 1
+            && containing("service create")(it)
+    });
+    assert_eq!(cluster.must(browser.errors()), json!([]));
+}
+
+#[test]
 fn the_page_shows_the_state_of_each_wireguard_peer() {
     needs_root!();
     let mut cluster = Cluster::hosts("dw", 3);

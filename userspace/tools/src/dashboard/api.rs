@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey, Words as _,
-    escape,
+    LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey, Task,
+    Words as _, escape,
 };
 use shoal_client::Client;
 use shoal_client::logs::Logs;
 use shoal_docker_model::human::rfc3339;
-use shoal_doctor::{Finding, examine, settled};
+use shoal_doctor::{Finding, Severity, examine, settled};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -28,14 +28,17 @@ const LOG_LINES: usize = 200;
 const LINE_BYTES: usize = 2 << 10;
 /// After this time, the lines that have come are shown.
 const LOG_TIMEOUT: Duration = Duration::from_secs(3);
-/// The findings are read from all tasks, so pages share them for this time.
-const FINDINGS_FOR: Duration = Duration::from_secs(15);
+/// The findings are read from all tasks, so pages share them for this many times as long as reading
+/// took, within these limits.
+const FINDINGS_FACTOR: u32 = 10;
+const FINDINGS_FOR: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 type Query = BTreeMap<String, String>;
 
 pub struct Api {
     client: Client,
     events: watch::Receiver<Events>,
+    /// With the time until which they are used.
     findings: Mutex<Option<(Instant, Value)>>,
 }
 
@@ -84,14 +87,15 @@ impl Api {
 
     async fn findings(&self) -> anyhow::Result<Value> {
         let mut kept = self.findings.lock().await;
-        if let Some((_, findings)) = kept.as_ref().filter(|(at, _)| at.elapsed() < FINDINGS_FOR) {
+        if let Some((_, findings)) = kept.as_ref().filter(|(until, _)| Instant::now() < *until) {
             return Ok(findings.clone());
         }
-        let findings = examine(&settled(&self.client).await?);
-        let mut findings = Vec::from_iter(findings.iter().filter_map(Finding::node_document));
-        findings.sort_by_cached_key(|it| (it["State"] == "ok", it["Node"].to_string()));
+        let began = Instant::now();
+        let mut findings = examine(&settled(&self.client).await?);
+        findings.retain(|it| it.is_problem() || it.severity == Severity::Ok);
+        findings.sort();
         let all = findings.len();
-        findings.truncate(ROWS_MAX as usize);
+        let findings: Value = findings.iter().take(ROWS_MAX as usize).map(finding).collect();
         let info = self.client.info().await?;
         let encryption = info.wireguard.map(|mut wireguard| {
             wireguard
@@ -101,14 +105,17 @@ impl Api {
             shoal_terminal::wireguard::document(&wireguard)
         });
         let document = json!({ "Count": all, "Findings": findings, "Encryption": encryption });
-        Ok(kept.insert((Instant::now(), document)).1.clone())
+        let lifetime = (began.elapsed() * FINDINGS_FACTOR).clamp(FINDINGS_FOR.0, FINDINGS_FOR.1);
+        Ok(kept.insert((Instant::now() + lifetime, document)).1.clone())
     }
 
     /// The last lines of the tasks in `tasks=ID,ID`.
     async fn logs(&self, query: &Query) -> anyhow::Result<Value> {
         let ids = query.get("tasks").into_iter().flat_map(|ids| ids.split(','));
-        let task_ids: Vec<String> =
-            ids.filter(|id| !id.is_empty()).take(LOG_TASKS).map(str::to_owned).collect();
+        let ids = ids.filter(|id| !id.is_empty()).take(LOG_TASKS).map(str::to_owned).collect();
+        // A failed task may have left the history.
+        let task_ids =
+            Vec::from_iter(self.client.meant::<Task>(ids).await?.into_iter().map(|it| it.id));
         let (mut lines, mut warning) = (Vec::new(), String::new());
         if !task_ids.is_empty() {
             let tail = Some((LOG_LINES / task_ids.len()).max(20) as u64);
@@ -129,6 +136,12 @@ impl Api {
         let lines: Value = lines.into_iter().map(|(_, line)| line).collect();
         Ok(json!({ "Lines": lines, "Warning": escape::truncated(&warning, LINE_BYTES) }))
     }
+}
+
+fn finding(finding: &Finding) -> Value {
+    let mut document = finding.document();
+    document["NodeID"] = json!(finding.node.as_deref().map(|(id, _)| id));
+    document
 }
 
 fn line(message: &LogMessage) -> Value {

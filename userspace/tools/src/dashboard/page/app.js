@@ -7,13 +7,14 @@ import { TABS, viewOf } from './views.js';
 
 const PERIOD_MS = 2000;
 const TIMEOUT_MS = 15000;
+const HISTORY_SECONDS = 15 * 60;
 
 /** `data` and `extra` are of `subject`; `failure` is why the last request failed. */
 const state = { route: {}, subject: null, data: null, extra: null, wasLive: false, failure: null };
 let [polling, isAskingExtra] = [new AbortController(), false];
 
 async function ask(call, signal) {
-  const headers = { Authorization: `Bearer ${sessionStorage.getItem('token')}` };
+  const headers = { Authorization: `Bearer ${localStorage.getItem('token')}` };
   const signals = [AbortSignal.timeout(TIMEOUT_MS), signal].filter(Boolean);
   const response = await fetch(`api/${call}`, { headers, signal: AbortSignal.any(signals) });
   const body = await response.json();
@@ -55,7 +56,7 @@ function draw() {
       h('a.brand', { href: '#' }, h('img', { src: 'icon.svg', alt: '' }), 'Shoal'),
       h('nav', { 'aria-label': 'Views' }, [...TABS].map(tab)),
       // The counts are those of what the view asks for.
-      h('p.summary', data && !route.service && !route.node && summary(data.Counts)),
+      h('p.summary', data && !failure && !route.service && !route.node && summary(data.Counts)),
       h('span.status', { role: 'status' }, h('span.dot', { class: tone }), word)),
     failure && trouble(failure),
     h('main', { class: failure && 'stale', 'data-key': state.subject, tabindex: -1 },
@@ -74,6 +75,14 @@ async function askExtra(call) {
   draw();
 }
 
+/** A new leader has no history, so the page keeps the points that it has seen before. */
+function withHistory(data, earlier = []) {
+  const start = data.History[0]?.Seconds ?? Infinity;
+  const oldest = new Date(data.Time) / 1000 - HISTORY_SECONDS;
+  const kept = earlier.filter((it) => it.Seconds < start && it.Seconds >= oldest);
+  return { ...data, History: [...kept, ...data.History] };
+}
+
 async function poll() {
   polling.abort();
   // Nodes report less often while nobody looks.
@@ -82,7 +91,7 @@ async function poll() {
   const view = viewOf(state.route);
   try {
     const data = await ask(`overview?${new URLSearchParams(view.query(state.route))}`, signal);
-    Object.assign(state, { data, wasLive: true, failure: null });
+    Object.assign(state, { data: withHistory(data, state.data?.History), wasLive: true, failure: null });
     askExtra(view.extra?.(data));
   } catch (failure) {
     if (signal.aborted) return;
@@ -95,8 +104,8 @@ async function poll() {
 function navigate() {
   const { token, ...route } = Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
   if (token) {
-    // Out of the address bar, and so out of screenshots.
-    sessionStorage.setItem('token', token);
+    // Out of the address bar, and so out of screenshots, but within reach of a new tab.
+    localStorage.setItem('token', token);
     history.replaceState(null, '', link(route));
   }
   const subject = route.service ?? route.node ?? route.view ?? 'overview';

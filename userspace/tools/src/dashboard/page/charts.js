@@ -3,16 +3,24 @@
 import { h, s } from './dom.js';
 import * as show from './format.js';
 
-/** One figure of a history, from zero to its maximum. */
+/** Nodes report every 10 s, so a longer gap between two points is an outage. */
+const GAP_SECONDS = 25;
+
+/** One figure of a history, from zero to its maximum. The line has a gap for each outage. */
 export function sparkline(history, figure) {
   const [first, last] = [history[0]?.Seconds, history.at(-1)?.Seconds];
   const top = Math.max(...history.map((it) => it[figure])) || 1;
-  const point = (it) =>
-    `${(((it.Seconds - first) / (last - first)) * 100).toFixed(2)},${(29 - (it[figure] / top) * 26).toFixed(2)}`;
-  const line = last > first ? `M${history.map(point).join('L')}` : 'M0,29H100';
+  const x = (it) => (((it.Seconds - first) / (last - first)) * 100).toFixed(2);
+  const line = (run) => `M${run.map((it) => `${x(it)},${(29 - (it[figure] / top) * 26).toFixed(2)}`).join('L')}`;
+  const area = (run) => `${line(run)}V30H${x(run[0])}Z`;
+  const runs = [];
+  history.forEach((it, index) => {
+    if (it.Seconds - history[index - 1]?.Seconds <= GAP_SECONDS) runs.at(-1).push(it);
+    else runs.push([it]);
+  });
   return s('svg.sparkline', { viewBox: '0 0 100 30', preserveAspectRatio: 'none', 'aria-hidden': 'true' },
-    s('path.area', { d: `${line}V30H0Z` }),
-    s('path.line', { d: line }));
+    s('path.area', { d: last > first ? runs.map(area).join('') : 'M0,29H100' }),
+    s('path.line', { d: last > first ? runs.map(line).join('') : 'M0,29H100' }));
 }
 
 /** Parts of a whole, side by side: `[[fraction, class], ...]`. */

@@ -39,6 +39,8 @@ function morph(old, next) {
   for (const { name, value } of next.attributes) {
     if (old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
+  // Once the user has typed, the attribute no longer sets the text.
+  if (old.nodeName === 'INPUT' && old.value !== next.value) old.value = next.value;
   const spare = new Map();
   for (const child of old.childNodes) {
     spare.get(keyOf(child))?.push(child) ?? spare.set(keyOf(child), [child]);

@@ -21,7 +21,14 @@ export const percent = known((value) => `${(value * 100).toFixed(value >= 0.0005
 export const cores = known((value) => value.toFixed(value < 10 ? 2 : 0));
 export const whole = known((value) => value.toLocaleString('en'));
 export const plural = (value, noun) => `${whole(value)} ${noun}${value === 1 ? '' : 's'}`;
-export const clock = (date) => new Date(date).toLocaleTimeString([], { hour12: false });
+export const span = (seconds) => (seconds < 120 ? `${seconds} s` : `${Math.round(seconds / 60)} min`);
+
+/** A time of day, with its date unless that is today. */
+export function clock(value) {
+  const date = new Date(value);
+  const day = date.toDateString() === new Date().toDateString() ? {} : { month: 'short', day: 'numeric' };
+  return date.toLocaleTimeString([], { ...day, hour12: false });
+}
 
 /** An image without its digest. */
 export const image = (reference) => reference.replace(/@sha256:.*/, '');
@@ -35,10 +42,13 @@ export const name = (text) => text.replace(/(\.[a-z0-9]{6})[a-z0-9]{19}\b/, '$1'
 /** A line of output without the escape sequences that colour it in a terminal. */
 export const plain = (text) => text.replace(/\x1b\[[0-9;?]*[A-Za-z]/g, '');
 
-const hues = new Map();
+const hues = new Map(JSON.parse(sessionStorage.getItem('hues')));
 
 /** The class that gives a service its colour: the next of eight, so that neighbours differ. */
 export function hue(name) {
-  if (!hues.has(name)) hues.set(name, `hue-${hues.size % 8}`);
+  if (!hues.has(name)) {
+    hues.set(name, `hue-${hues.size % 8}`);
+    sessionStorage.setItem('hues', JSON.stringify([...hues]));
+  }
   return hues.get(name);
 }

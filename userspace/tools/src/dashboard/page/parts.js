@@ -37,9 +37,10 @@ const FIGURES = [
 const isFailing = (key, usage) => key === 'failures' && usage?.Failures > 0;
 
 export function tiles(usage, history) {
+  const seconds = history.at(-1)?.Seconds - history[0]?.Seconds;
   const tile = ([title, key, figure, text]) =>
     h('div.tile', { class: isFailing(key, usage) && 'bad' },
-      h('dt', title), h('dd', h('span', text(usage)), sparkline(history, figure)));
+      h('dt', title, seconds > 0 && h('span.note', `last ${show.span(seconds)}`)), h('dd', h('span', text(usage)), sparkline(history, figure)));
   return h('dl.tiles', FIGURES.filter(([, , figure]) => figure).map(tile));
 }
 
@@ -121,34 +122,39 @@ export function drops(list) {
   return list.length ? h('ul.rows', list.map(row)) : empty('No packet has been dropped.');
 }
 
+const WORDS = { updatestate: 'update', skippedruns: 'skipped runs', peakrate: 'peak rate', xdp: 'XDP' };
+
 /** An event's attributes in words: `replicas 2 → 4`. */
 function changes({ name, service, ...attributes }) {
   const words = ([key, value]) => {
     if (key.endsWith('.old') || key.endsWith('.id')) return [];
     const [, changed] = key.match(/^(.*)\.new$/) ?? [];
     const old = attributes[`${changed}.old`];
-    return changed ? `${changed} ${old ? `${show.image(old)} → ` : ''}${show.image(value)}` : `${key} ${value}`;
+    const word = WORDS[changed ?? key] ?? changed ?? key;
+    return changed ? `${word} ${old ? `${show.image(old)} → ` : ''}${show.image(value)}` : `${word} ${value}`;
   };
   return Object.entries(attributes).flatMap(words).join(' · ');
 }
 
 export function events(list) {
-  const row = ({ Type, Action, Actor, time }) =>
+  const row = ({ Type, Action, Actor, Node, Count, time }) =>
     h('li', h('time', show.clock(time * 1000)),
-      h('span.what', h('span', h('strong', show.name(Actor.Attributes.name ?? Actor.ID.slice(0, 12))), ` ${Type} ${Action}`),
+      h('span.what', h('span', h('strong', show.name(Actor.Attributes.name ?? Actor.ID.slice(0, 12))), ` ${Type} ${Action}`,
+        Node && ` on ${Node}`, Count > 1 && ` (${show.whole(Count)} times)`),
         h('span.note', changes(Actor.Attributes))));
   return list.length ? h('ul.rows', list.map(row)) : empty('Changes to services, tasks and nodes appear here.');
 }
 
 export function findings(all) {
-  if (!all) return empty('Examining the nodes…');
+  if (!all) return empty('Examining the cluster…');
   if (all.Message) return empty(all.Message);
-  const tone = { ok: 'good', mended: 'warn' };
+  const tone = { ok: 'good', warning: 'warn', error: 'bad' };
   const row = (it) =>
-    h('li', badge(it.State, tone[it.State] ?? 'bad'),
-      h('span.what', h('a.name', { href: link({ node: it.NodeID }) }, it.Node), h('span.note', it.Finding)));
+    h('li', badge(it.Severity, tone[it.Severity]),
+      h('span.what', h('a.name', { href: it.NodeID && link({ node: it.NodeID }) }, it.Object || it.Area),
+        h('span', it.Message), h('span.note', it.Remedy)));
   return [h('ul.rows', all.Findings.map(row)),
-    all.Count > all.Findings.length && empty(code('shoal network doctor'), ` lists all ${show.whole(all.Count)}.`)];
+    all.Count > all.Findings.length && empty(`These are the first ${all.Findings.length} of ${show.whole(all.Count)}.`)];
 }
 
 export function peers({ Phase, Error: error, Peers }) {

@@ -8,6 +8,8 @@ import * as part from './parts.js';
 const { CARDS, ROWS, badge, code, empty, link, panel } = part;
 /** Rows on each side of a service's fan. */
 const ENDS = 8;
+/** Failed tasks that a service's page shows. */
+const FAILURES = 5;
 const TONES = { running: 'good', lost: 'bad' };
 
 /** The query for the list that the route sorts and filters. */
@@ -29,6 +31,24 @@ function replicas({ RunningTasks, DesiredTasks, Backends, Mode, Update, Autoscal
   ];
 }
 
+/** Why a list is empty although it has no filter, or has matches. */
+function noRows(route, noun, matching) {
+  if (matching) return empty('The list has fewer pages now. ', h('a', { href: link({ ...route, offset: 0 }) }, 'Go to the first page.'));
+  return empty(route.filter ? `No ${noun} matches the filter.` : `No ${noun}s.`);
+}
+
+/** The event of the last failure in each slot of a service, the newest first. */
+function failures(data) {
+  const isOwn = ({ Action, Actor }) => Action === 'fail' && Actor.Attributes['service.id'] === data.Services[0]?.ID;
+  return data.Events.filter(isOwn).slice(0, FAILURES);
+}
+
+/** The tasks whose output a service's page shows. */
+function logged(data) {
+  const failed = failures(data).map(({ Actor }) => ({ ID: Actor.ID, Name: `${Actor.Attributes.name} (failed)` }));
+  return [...failed, ...data.Tasks.filter((it) => it.NodeID && it.State !== 'lost')];
+}
+
 function services(route, data) {
   const name = (it) =>
     h('span.what', { class: show.hue(it.Name) },
@@ -42,7 +62,7 @@ function services(route, data) {
   return panel('Services', [part.pager(route, 'offset', ROWS, data.Matching.Services), part.filter(route, 'services')],
     data.Services.length
       ? part.table(route, data.Services, [['Name', '', name], ['Tasks', 'tasks', replicas], ['', 'trend', trend]])
-      : empty('No service matches the filter.'));
+      : noRows(route, 'service', data.Matching.Services));
 }
 
 function tasks(route, data) {
@@ -54,8 +74,8 @@ function tasks(route, data) {
   const node = (it) => it.NodeID && h('a', { href: link({ node: it.NodeID }) }, it.Node);
   return panel('Tasks', [part.pager(route, 'offset', ROWS, data.Matching.Tasks), part.filter(route, 'tasks')],
     data.Tasks.length
-      ? part.table(route, data.Tasks, [['Name', '', name], ['State', 'tasks', state], ['Node', 'trend', node]])
-      : empty(route.filter ? 'No task matches the filter.' : 'No tasks.'));
+      ? part.table(route, data.Tasks, [['Name', '', name], ['State', 'tasks', state], ['Node', '', node]])
+      : noRows(route, 'task', data.Matching.Tasks));
 }
 
 function traffic(service, data) {
@@ -92,10 +112,11 @@ function update(service, data) {
       side('Old', service.PreviousImage, old, true), side('New', service.Image, fresh, false)));
 }
 
-function details({ Usage, Autoscale, Options, Labels, Mode }) {
+function details({ Usage, Autoscale, Options, Labels, Mode, Update }) {
   const last = Autoscale?.LastScaling;
   const rows = [
     ['Mode', Mode],
+    Update && !Update.Unfinished && ['Last update', Update.Message],
     ['Refused', show.rate(Usage?.Refused)],
     ['Reset by tasks', show.rate(Usage?.TaskResets)],
     ['Reset by clients', show.rate(Usage?.ClientResets)],
@@ -127,7 +148,7 @@ const overview = {
 
 const service = {
   query: (route) => ({ service: route.service, services: 1, nodes: ENDS, 'nodes.sort': 'ingress', ...listed('tasks', route) }),
-  extra: (data) => `logs?tasks=${data.Tasks.filter((it) => it.NodeID && it.State !== 'lost').map((it) => it.ID)}`,
+  extra: (data) => `logs?tasks=${logged(data).map((it) => it.ID)}`,
   draw(route, data, logs) {
     const [it] = data.Services;
     if (!it) return gone('service');
@@ -139,8 +160,9 @@ const service = {
       it.Update?.Unfinished && update(it, data),
       traffic(it, data),
       tasks(route, data),
+      failures(data).length > 0 && panel('Failed tasks', null, part.events(failures(data))),
       h('div.pair', details(it), panel('Events', null, part.events(data.Events.filter(concerns).slice(0, 6)))),
-      panel('Logs', null, part.logs(logs, data.Tasks)),
+      panel('Logs', null, part.logs(logs, logged(data))),
     ];
   },
 };
@@ -153,7 +175,8 @@ const node = {
     return [
       h('div.title', h('h1', it.Name),
         h('span.note', `${show.plural(it.CPUs, 'CPU')} · ${show.bytes(it.MemoryBytes)} · ${it.ID}`)),
-      h('div.pair', part.nodeCard(it), panel('Dropped packets', null, part.drops(data.Drops))),
+      h('div.pair', part.nodeCard(it),
+        panel('Dropped packets', null, it.Host ? part.drops(data.Drops) : empty('This node reports no figures.'))),
       tasks(route, data),
     ];
   },
@@ -168,7 +191,7 @@ const health = {
   query: () => ({}),
   extra: () => 'findings',
   draw: (_, data, findings) => h('div.pair',
-    panel('Findings', code('shoal network doctor'), part.findings(findings)),
+    panel('Findings', code('shoal doctor'), part.findings(findings)),
     panel('Dropped packets', null, part.drops(data.Drops)),
     findings?.Encryption && panel('WireGuard peers of this node', code('shoal info'), part.peers(findings.Encryption))),
 };
