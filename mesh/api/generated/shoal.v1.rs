@@ -3877,8 +3877,12 @@ pub struct RemoveNodeRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetClusterRequest {}
-/// Contains the join tokens, but no other secrets.
+pub struct GetClusterRequest {
+    /// A call that asks for the join tokens is recorded in the audit log.
+    #[prost(bool, tag = "1")]
+    pub without_tokens: bool,
+}
+/// Contains no secrets, except the join tokens if they are wanted.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetClusterResponse {
     #[prost(message, optional, tag = "1")]
@@ -11063,6 +11067,9 @@ pub struct FindTaskRequest {
     /// `web.1`, `web.1.ID`, or the beginning of an id.
     #[prost(string, tag = "1")]
     pub task: ::prost::alloc::string::String,
+    /// For the audit log: what the caller will run in it, without arguments.
+    #[prost(string, tag = "2")]
+    pub program: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindTaskResponse {
@@ -14952,6 +14959,9 @@ pub struct ProxyPiece {
     /// This end has said all. A stream that ends without it broke off.
     #[prost(bool, tag = "4")]
     pub done: bool,
+    /// Only in a user's first message, and set by the manager that takes it: who the user is.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListenToUsersRequest {}

@@ -3,6 +3,7 @@
 //! Source: moby, daemon/events.go and daemon/cluster/events.go, for the names of the attributes.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 
@@ -18,6 +19,17 @@ pub const TASK_ACTIONS: [&str; 9] =
 /// Extension of a request to a manager: who sent it to the daemon.
 #[derive(Clone, Debug)]
 pub struct User(pub String);
+
+/// Extension of a write, in which the manager tells the audit log what the write concerns.
+pub type SubjectSlot = Arc<OnceLock<Subject>>;
+
+/// The stored object that a write changes or removes.
+pub struct Subject {
+    /// Its name.
+    pub name: String,
+    /// For an update, its stored spec and the requested one, both encoded.
+    pub specs: Option<[Vec<u8>; 2]>,
+}
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -38,6 +38,9 @@ pub mod v1 {
     include!("../generated/shoal.v1.rs");
 }
 
+/// All messages and services as a `FileDescriptorSet`, for reflection.
+pub const DESCRIPTORS: &[u8] = include_bytes!("../generated/descriptors.bin");
+
 pub use cluster::{ADDRESS_POOL, REMOVED_NODE, SUBNET_SIZE, TASK_HISTORY};
 pub use error::Failure;
 pub use formats::reference::{InvalidReference, Reference};

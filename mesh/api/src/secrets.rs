@@ -91,6 +91,15 @@ impl Cluster {
         }
         self
     }
+
+    /// The cluster without its join tokens.
+    #[must_use]
+    pub fn without_tokens(mut self) -> Self {
+        if let Some(root) = &mut self.root_ca {
+            root.tokens = None;
+        }
+        self
+    }
 }
 
 impl Service {
@@ -123,7 +132,7 @@ impl Object {
     #[must_use]
     pub fn redacted(self) -> Self {
         match self.object {
-            Some(object::Object::Cluster(cluster)) => cluster.redacted().into(),
+            Some(object::Object::Cluster(cluster)) => cluster.redacted().without_tokens().into(),
             Some(object::Object::Service(service)) => service.redacted().into(),
             Some(object::Object::Task(task)) => task.redacted().into(),
             object => Self { object },

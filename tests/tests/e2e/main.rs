@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
 mod api_socket;
+mod audit;
 mod bench;
 mod bypass;
 mod causes;

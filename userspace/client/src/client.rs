@@ -201,9 +201,18 @@ impl Client {
         Ok(self.list_nodes().await?.nodes)
     }
 
-    /// The cluster, without its secrets but with its join tokens.
+    /// The cluster, without its secrets.
     pub async fn cluster(&self) -> anyhow::Result<Cluster> {
-        let response = self.control().await?.get_cluster(GetClusterRequest {}).await?.into_inner();
+        self.get_cluster(GetClusterRequest { without_tokens: true }).await
+    }
+
+    /// The same with its join tokens, which the audit log records.
+    pub async fn cluster_with_tokens(&self) -> anyhow::Result<Cluster> {
+        self.get_cluster(GetClusterRequest { without_tokens: false }).await
+    }
+
+    async fn get_cluster(&self, request: GetClusterRequest) -> anyhow::Result<Cluster> {
+        let response = self.control().await?.get_cluster(request).await?.into_inner();
         response.cluster.context("the daemon's response has no cluster")
     }
 

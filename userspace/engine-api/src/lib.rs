@@ -11,6 +11,7 @@
 //! speaks; `routes` has the endpoints; `response` writes the objects that clients read.
 //! The specs in them are those of `shoal-docker-model`.
 
+mod audit;
 mod body;
 mod daemon;
 mod disconnect;
@@ -21,7 +22,6 @@ mod execs;
 mod linger;
 mod logs;
 mod native;
-mod peer;
 mod quota;
 mod read_only;
 mod request;
@@ -36,5 +36,4 @@ mod volumes;
 mod worker;
 
 pub use execs::{Enter, Exec};
-pub use peer::Peer;
 pub use server::{Access, ForOthers, ForTls, serve, serve_tasks};

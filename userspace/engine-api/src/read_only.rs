@@ -25,7 +25,7 @@ pub async fn guard(request: Request, next: Next) -> Response {
 }
 
 /// * `path` - without the version.
-fn is_allowed(method: &Method, path: &str) -> bool {
+pub fn is_allowed(method: &Method, path: &str) -> bool {
     let parts: Vec<_> = path.split('/').skip(1).collect();
     // An engine decodes and cleans a path before it routes it.
     let is_plain = !path.contains('%') && parts.iter().all(|it| !matches!(*it, "" | "." | ".."));

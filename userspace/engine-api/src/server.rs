@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use shoal_audit::{Peer, record_request};
 use shoal_client::Client;
 use shoal_proxy::Connection;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -34,11 +35,10 @@ use crate::disconnect::Disconnect;
 use crate::drain::ReadToEnd;
 use crate::error::Error;
 use crate::execs::Enter;
-use crate::peer::{PEER, Peer};
 use crate::quota::{self, Quotas};
 use crate::routes::grpc::Switch;
 use crate::stall::{IsStream, Watched};
-use crate::{read_only, routes, version};
+use crate::{audit, read_only, routes, version};
 
 /// Connections at a time. When there are so many, idle ones make room: they cost some kilobytes
 /// each, and their clients connect again when they have a question.
@@ -144,8 +144,8 @@ async fn accept(
         let Some(router) = admit(&stream) else { continue };
         let crowded = crowded.clone();
         clients.spawn(async move {
-            let peer = stream.peer_cred().ok().map(Peer::Process);
-            PEER.scope(peer, converse(router, stream, crowded)).await;
+            let peer = stream.peer_cred().map(Peer::Process).unwrap_or_default();
+            peer.scope(converse(router, stream, crowded)).await;
             drop(place);
         });
     }
@@ -166,10 +166,9 @@ impl ForTls {
     pub async fn serve(
         self,
         client: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-        subject: String,
+        peer: Peer,
     ) {
-        let serving = converse(self.0, client, CancellationToken::new());
-        PEER.scope(Some(Peer::Certificate(subject)), serving).await;
+        peer.scope(converse(self.0, client, CancellationToken::new())).await;
     }
 }
 
@@ -190,8 +189,8 @@ impl ForOthers {
 
     /// Serves one tunnel until its user goes away.
     pub fn answer(self, user: Connection) -> BoxFuture<'static, ()> {
-        let gone = user.gone();
-        self.serve(user, gone).boxed()
+        let (gone, peer) = (user.gone(), Peer::Relayed(user.user().to_owned()));
+        peer.scope(self.serve(user, gone)).boxed()
     }
 
     /// * `gone` - is cancelled when the user has gone away.
@@ -257,10 +256,17 @@ where
     let mut response = match version::take(request.uri_mut()) {
         Ok(version) => {
             request.extensions_mut().insert(version);
+            let line = audit::is_recorded(&request)
+                .then(|| (request.method().clone(), request.uri().path().to_owned()));
             // The daemon's services run in here, and their fault must not cost the connection.
-            match AssertUnwindSafe(router.call(request)).catch_unwind().await {
-                Ok(Ok(response)) => response,
-                Err(_panicked) => Error::failed().into_response(),
+            let serving =
+                AssertUnwindSafe(router.call(request)).catch_unwind().map(|it| match it {
+                    Ok(Ok(response)) => response,
+                    Err(_panicked) => Error::failed().into_response(),
+                });
+            match line {
+                Some((method, path)) => record_request(&method, &path, serving).await,
+                None => serving.await,
             }
         }
         Err(error) => error.into_response(),

@@ -53,6 +53,7 @@ pub struct Connection {
     /// hours; a node may not keep a manager reading.
     linger: Duration,
     gone: CancellationToken,
+    user: String,
 }
 
 impl Drop for Connection {
@@ -85,7 +86,8 @@ impl Connection {
         let first = ProxyPiece { node_id: node_id.to_owned(), ..ProxyPiece::default() };
         let (said, pieces, gone) = begin(first);
         let heard = ProxyClient::new(managers).open(pieces).await?.into_inner();
-        Ok(Self { heard: Some(reader(heard)), said, done: false, linger: response::TIMEOUT, gone })
+        let (heard, user) = (Some(reader(heard)), String::new());
+        Ok(Self { heard, said, done: false, linger: response::TIMEOUT, gone, user })
     }
 
     /// To the user who asked for this node.
@@ -97,8 +99,17 @@ impl Connection {
     pub async fn accept(channel: Channel, connection_id: &str) -> Result<Self, Status> {
         let connection_id = connection_id.to_owned();
         let (said, pieces, gone) = begin(ProxyPiece { connection_id, ..ProxyPiece::default() });
-        let heard = ProxyBrokerClient::new(channel).accept(pieces).await?.into_inner();
-        Ok(Self { heard: Some(reader(heard)), said, done: false, linger: Duration::MAX, gone })
+        let mut heard = ProxyBrokerClient::new(channel).accept(pieces).await?.into_inner();
+        // The user's first message has no data.
+        let user = heard.message().await?.unwrap_or_default().user;
+        let heard = Some(reader(heard));
+        Ok(Self { heard, said, done: false, linger: Duration::MAX, gone, user })
+    }
+
+    /// At the node's end, who the user is; empty if a manager of 0.3.0 has passed the user on.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        &self.user
     }
 
     /// Is cancelled when nobody hears this end any more, also while it is silent.

@@ -34,6 +34,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut files = files?;
     files.sort();
     let generated = api.join("generated");
+    let mut compiler = protox::Compiler::new([&protos])?;
+    compiler.include_imports(true).open_files(&files)?;
+    fs::write(generated.join("descriptors.bin"), compiler.encode_file_descriptor_set())?;
     // Ordered maps: equal objects have equal bytes, so that every manager's snapshot is the same.
     tonic_prost_build::configure()
         .btree_map(".")

@@ -37,6 +37,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("database", &["mesh/control/", "volume"]),
     ("docker", &["runtime/src/docker", "engine-api/src/engine", "lab/engine"]),
     ("doctor", &["doctor", "rollout/failure"]),
+    ("audit", &["audit", "userspace/engine-api/", "userspace/proxy/", "mesh/api/proto/"]),
     ("egress", DATA_PLANE),
     ("encryption", &["crypt", "wireguard"]),
     ("engine_api", CLIENTS),

@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 37] = [
+const TABLE: [(&str, &[&str]); 38] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -20,6 +20,7 @@ const TABLE: [(&str, &[&str]); 37] = [
     ("shoal-dataplane", &["shoal-routing", "shoal-datapath", "shoal-loops"]),
     ("shoal-transport", &["shoal-identity", "shoal-api"]),
     ("shoal-proxy", &["shoal-api"]),
+    ("shoal-audit", &["shoal-api"]),
     ("shoal-images", &["shoal-api"]),
     // A process of its own, that the agent starts.
     ("shoal-shim", &["shoal-images", "shoal-api"]),
@@ -97,7 +98,10 @@ const TABLE: [(&str, &[&str]); 37] = [
             "shoal-api",
         ],
     ),
-    ("shoal-engine-api", &["shoal-client", "shoal-docker-model", "shoal-proxy", "shoal-api"]),
+    (
+        "shoal-engine-api",
+        &["shoal-audit", "shoal-client", "shoal-docker-model", "shoal-proxy", "shoal-api"],
+    ),
     (
         "shoal-node",
         &[
@@ -114,6 +118,7 @@ const TABLE: [(&str, &[&str]); 37] = [
             "shoal-dns",
             "shoal-dataplane",
             "shoal-engine-api",
+            "shoal-audit",
             "shoal-images",
             "shoal-proxy",
             "shoal-transport",

@@ -27,7 +27,7 @@ use tar::EntryType;
 pub const DOCKER: &str = "/usr/bin/docker";
 
 /// The CLI under test: the suite `clients` puts the newest one first in `PATH`.
-fn client() -> &'static str {
+pub(crate) fn client() -> &'static str {
     if std::env::var_os("SHOAL_NEWEST_CLIENTS").is_some() { "docker" } else { DOCKER }
 }
 

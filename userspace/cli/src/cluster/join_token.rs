@@ -40,7 +40,7 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
             say(&format!("Successfully rotated {} join token.\n\n", args.role));
         }
     }
-    let cluster = client.cluster().await?;
+    let cluster = client.cluster_with_tokens().await?;
     let token = token(&cluster, manager);
     if args.quiet {
         say(&format!("{token}\n"));

@@ -6,7 +6,7 @@ use shoal_docker_model::filter::{Filter, Filters};
 
 const KEYS: &[&str] = &[
     "config", "event", "label", "network", "node", "scope", "secret", "service", "task", "type",
-    "volume",
+    "user", "volume",
 ];
 const TYPES: &[&str] = &["service", "node", "network", "secret", "config", "task", "volume"];
 const ACTIONS: &[&str] =
@@ -75,7 +75,12 @@ impl Wanted {
                 || (message.kind == key && filters.any(key, is))
                 || (message.kind == "task" && filters.any(key, of))
         };
+        let is_by = |word: &str| {
+            let user = message.attributes.get("user");
+            user.is_some_and(|it| it == word || it.rsplit_once('@').is_some_and(|it| it.0 == word))
+        };
         filters.any("type", |kind| message.kind == kind)
+            && filters.any("user", is_by)
             && filters.any("event", |action| message.action == action)
             && filters.any("scope", |scope| scope == "swarm")
             && TYPES.iter().all(|kind| named(kind))

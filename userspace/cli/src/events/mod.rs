@@ -40,7 +40,8 @@ pub struct Args {
     /// Filter by type=service|node|network|secret|config|task|volume, event=create|update|remove
     /// (start|complete|fail|unready|ready|eject|readmit|drain|resume for tasks,
     /// empty|outdated|move|release for volumes), service, node,
-    /// network, secret, config, task, volume (ID or name), label (of the object) or scope=swarm.
+    /// network, secret, config, task, volume (ID or name), label (of the object),
+    /// user (NAME or NAME@NODE) or scope=swarm.
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = Filter::parse)]
     filter: Vec<Filter>,
     /// Output format: json, or a Go template such as '{{.Type}} {{.Action}} {{.Actor.ID}}'.

@@ -55,7 +55,8 @@ pub async fn run(client: &Client, mut args: Args) -> anyhow::Result<()> {
         "the input device is not a TTY"
     );
     let word = args.task_and_command.remove(0);
-    let asked = client.local().await?.find_task(FindTaskRequest { task: word.clone() }).await;
+    let request = FindTaskRequest { task: word.clone(), program: args.task_and_command[0].clone() };
+    let asked = client.local().await?.find_task(request).await;
     let task = match asked {
         Ok(found) if !client.is_remote() => return become_it(&found.into_inner(), args),
         Ok(_) => elsewhere(client, &word)

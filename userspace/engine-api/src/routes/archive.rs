@@ -31,7 +31,7 @@ async fn copy(
     {
         return Ok(absent(State(daemon), request).await);
     }
-    let task = match find(&daemon, word).await {
+    let task = match find(&daemon, word, "").await {
         Ok(task) => task,
         Err(error) => return Err(on_another_node(&daemon, word).await.unwrap_or(error)),
     };

@@ -43,9 +43,15 @@ fn made() -> Router<Daemon> {
 }
 
 /// The running task of this node that a word means.
-pub(super) async fn find(daemon: &Daemon, word: &str) -> Result<FindTaskResponse, Error> {
-    let found = daemon.local().await?.find_task(FindTaskRequest { task: word.to_owned() }).await?;
-    Ok(found.into_inner())
+///
+/// * `program` - what will be run in it, for the audit log.
+pub(super) async fn find(
+    daemon: &Daemon,
+    word: &str,
+    program: &str,
+) -> Result<FindTaskResponse, Error> {
+    let request = FindTaskRequest { task: word.to_owned(), program: program.to_owned() };
+    Ok(daemon.local().await?.find_task(request).await?.into_inner())
 }
 
 /// A request for a command, which may go to several in turn.
@@ -113,7 +119,8 @@ async fn create_for_others(
 
 /// Makes a command in a task of this node.
 async fn create_here(daemon: &Daemon, create: &CreateRequest) -> Result<Response, Error> {
-    let task = find(daemon, create.word()).await?;
+    let wish: Value = serde_json::from_slice(&create.body).unwrap_or_default();
+    let task = find(daemon, create.word(), wish["Cmd"][0].as_str().unwrap_or_default()).await?;
     if task.container_id.is_empty() {
         return exec::create(daemon, create.id.clone(), task.dir, create.of(create.word())?).await;
     }

@@ -67,7 +67,7 @@ fn listen(addr: String) -> String {
 }
 
 async fn inspect(State(daemon): State<Daemon>) -> Result<Response, Error> {
-    let (cluster, listed) = tokio::try_join!(daemon.cluster(), daemon.list_nodes())?;
+    let (cluster, listed) = tokio::try_join!(daemon.cluster_with_tokens(), daemon.list_nodes())?;
     let mut shown = document::cluster(&cluster, &listed.nodes);
     shown["JoinTokens"] = document::tokens(&cluster);
     Ok(ok(&shown))

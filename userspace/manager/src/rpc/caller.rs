@@ -13,6 +13,7 @@
 //! store is complete, looks again at who writes ([`may_write`](super::write_access::may_write)),
 //! and a read looks again when it has caught up ([`still_manager`]).
 
+use shoal_api::events::User;
 use shoal_api::{Caller, Node, NodeRole};
 use shoal_control::Store;
 use shoal_identity::Identity;
@@ -142,6 +143,18 @@ pub async fn manager<T: Sync>(shared: &Shared, request: &Request<T>) -> Result<C
         }
     }
     Ok(caller(identity))
+}
+
+/// Who has sent a request to this daemon, as `NAME@NODE`; empty for the daemon itself.
+pub fn user<T>(shared: &Shared, request: &Request<T>) -> String {
+    let Some(User(name)) = request.extensions().get() else { return String::new() };
+    let store = shared.view.store();
+    format!("{name}@{}", store.node(&shared.node_id).map_or(&*shared.node_id, |it| it.hostname()))
+}
+
+/// Whether a request has come over this machine's own socket.
+pub fn is_local<T>(request: &Request<T>) -> bool {
+    request.extensions().get::<OverLocalSocket>().is_some()
 }
 
 /// A manager that is about to speak for a Raft member.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use shoal_api::control_server::Control;
-use shoal_api::events::User;
+use shoal_api::events::SubjectSlot;
 use shoal_api::write::Write as Kind;
 use shoal_api::write_result::Result as Of;
 use shoal_api::{
@@ -35,7 +35,7 @@ use tonic::{Request, Response, Status};
 
 use super::shared::Shared;
 use super::watching::{self, Watch};
-use super::{caller, figures, find, status, to_leader};
+use super::{caller, figures, find, status, subject, to_leader};
 
 /// The service.
 pub struct ControlRpc(pub Arc<Shared>);
@@ -43,12 +43,12 @@ pub struct ControlRpc(pub Arc<Shared>);
 impl ControlRpc {
     async fn write<T: Sync>(&self, request: Request<T>, kind: fn(T) -> Kind) -> Result<Of, Status> {
         let mut caller = caller::manager(&self.0, &request).await?;
-        if let Some(User(name)) = request.extensions().get() {
-            let store = self.0.view.store();
-            let node = store.node(&caller.node_id).map_or(&*caller.node_id, |it| it.hostname());
-            caller.user = format!("{name}@{node}");
-        }
+        caller.user = caller::user(&self.0, &request);
+        let slot = request.extensions().get::<SubjectSlot>().cloned();
         let write = kind(request.into_inner());
+        if let Some((slot, subject)) = slot.zip(subject::of(&self.0.view.store(), &write)) {
+            slot.get_or_init(|| subject);
+        }
         // An older leader would drop new options. This manager's store may lag behind an upgrade.
         let check = || check_features(&self.0.view.store(), &write, shoal_api::Node::is_manager);
         if check().is_err() {
@@ -173,6 +173,8 @@ impl Control for ControlRpc {
         request: Request<GetClusterRequest>,
     ) -> Result<Response<GetClusterResponse>, Status> {
         let cluster = self.cluster(&request).await?.redacted();
+        let cluster =
+            if request.get_ref().without_tokens { cluster.without_tokens() } else { cluster };
         Ok(Response::new(GetClusterResponse { cluster: Some(cluster) }))
     }
 

@@ -15,6 +15,7 @@ pub mod raft;
 mod serve;
 mod shared;
 pub mod status;
+mod subject;
 pub mod to_leader;
 mod watching;
 mod write_access;

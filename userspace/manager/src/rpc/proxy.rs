@@ -26,12 +26,18 @@ use crate::consensus::links::dial;
 pub struct ProxyRpc(pub Arc<Shared>);
 
 /// Its first message, and all of them.
-async fn begun(mut pieces: Streaming<ProxyPiece>) -> Result<(ProxyPiece, Pieces), Status> {
-    let Some(first) = pieces.message().await? else {
+///
+/// * `user` - replaces the user that the first message names.
+async fn begun(
+    mut pieces: Streaming<ProxyPiece>,
+    user: Option<String>,
+) -> Result<(ProxyPiece, Pieces), Status> {
+    let Some(mut first) = pieces.message().await? else {
         return Err(Status::invalid_argument(
             "the first message must identify the connection's peer",
         ));
     };
+    first.user = user.unwrap_or(first.user);
     let all = stream::once(std::future::ready(Ok(first.clone()))).chain(pieces);
     Ok((first, all.boxed()))
 }
@@ -60,7 +66,9 @@ impl Proxy for ProxyRpc {
         let request = Request::from_parts(metadata, extensions, ());
         let user = caller::manager(&self.0, &request).await?;
         let connection = caller::connection(&self.0, &request);
-        let (first, pieces) = begun(pieces).await?;
+        // Another manager has named its user already.
+        let name = caller::is_local(&request).then(|| caller::user(&self.0, &request));
+        let (first, pieces) = begun(pieces, name).await?;
         let answer = match broker_route(&self.0, dial().bulk()).await? {
             BrokerRoute::Here => self.0.proxy.open(&first.node_id, pieces).await?,
             // The leader knows this manager by its certificate, and this manager the user.
@@ -109,7 +117,7 @@ impl ProxyBroker for ProxyRpc {
         let Caller { node_id, .. } = caller::member(&self.0, &request)?;
         let still_member = caller::still_member(&self.0, &request, &node_id);
         let taken = quota::taken(&request);
-        let (first, pieces) = begun(request.into_inner()).await?;
+        let (first, pieces) = begun(request.into_inner(), None).await?;
         // Only a user reads them.
         let pieces = pieces.map_ok(move |ProxyPiece { data, done, .. }| {
             taken();

@@ -218,13 +218,13 @@ async fn what_was_opened_by_a_stolen_root_ends_with_the_roll_over() {
     let thief = Credentials::new(&chain, &key, &stolen.cert_pem()).unwrap();
     let channel = shoal_transport::connect(&thief, &host.inner, &Dial::default()).await.unwrap();
     let mut control = ControlClient::new(channel);
-    control.get_cluster(GetClusterRequest {}).await.unwrap();
+    control.get_cluster(GetClusterRequest::default()).await.unwrap();
     let mut events = control.watch(WatchRequest::default()).await.unwrap().into_inner();
 
     update(host, force).await.unwrap();
     let refused = eventually("its certificate is worth nothing", || async {
         let mut control = control.clone();
-        control.get_cluster(GetClusterRequest {}).await.err()
+        control.get_cluster(GetClusterRequest::default()).await.err()
     })
     .await;
     assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");

@@ -303,7 +303,7 @@ impl Host {
 
     /// The cluster's object, and the tokens in it.
     pub async fn cluster(&self) -> ClusterObject {
-        let response = self.control().get_cluster(GetClusterRequest {}).await.unwrap();
+        let response = self.control().get_cluster(GetClusterRequest::default()).await.unwrap();
         response.into_inner().cluster.expect("there is a cluster")
     }
 

@@ -114,10 +114,9 @@ impl<S> Service<Request<Body>> for Before<S> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
         match self.0.get() {
             Behind::Manager(mut routes) => Box::pin(async move {
-                super::user::identify(&mut request).await;
                 std::future::poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut routes, cx))
                     .await?;
                 routes.call(request).await

@@ -31,7 +31,6 @@ mod runtime_service;
 mod sockets;
 mod state;
 mod swap;
-mod user;
 mod volume_report;
 
 use std::thread;
@@ -220,7 +219,12 @@ fn log_filter(levels: &str) -> anyhow::Result<(EnvFilter, Vec<&str>)> {
     if !levels.contains("openraft") {
         parts.push("openraft=error");
     }
-    let filter = EnvFilter::try_new(parts.join(","));
+    // The audit log does not depend on the general level.
+    let mut directives = parts.join(",");
+    if !parts.iter().any(|it| it.split('=').next() == Some(shoal_audit::TARGET)) {
+        directives = format!("{directives},{}=info", shoal_audit::TARGET);
+    }
+    let filter = EnvFilter::try_new(directives);
     let filter = filter.map_err(|_| anyhow::anyhow!("{levels:?} {NO_LEVEL}"))?;
     Ok((filter, bare))
 }
@@ -259,6 +263,8 @@ mod tests {
         check("WARN ", "warn", &[]);
         check("info, shoal_agent=debug", "shoal_agent=debug", &[]);
         check("", "info", &[]);
+        check("error", "audit=info", &[]);
+        check("audit=off", "audit=off", &[]);
         check("warning", "info", &["warning"]);
         check("error,shoal_agent", "error", &["shoal_agent"]);
         let error = log_filter("shoal_agent=loud").unwrap_err().to_string();

@@ -17,6 +17,7 @@ use shoal_api::local_server::LocalServer;
 use shoal_api::logs_server::LogsServer;
 use shoal_api::proxy_server::ProxyServer;
 use shoal_api::runtime_server::RuntimeServer;
+use shoal_audit::{Peer, record_calls, shares_our_pids};
 use shoal_loops::{End, supervise};
 use shoal_runtime::host::Runtimes;
 use shoal_transport::Credentials;
@@ -26,13 +27,13 @@ use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
+use tonic::transport::server::UdsConnectInfo;
 use tracing::warn;
 
 use super::images::Images;
 use super::local::Local;
 use super::manager_gateway::{Before, Gate};
 use super::runtime_service::RuntimeService;
-use super::user::shares_our_pids;
 
 /// Bytes of a caller's stream that are held until they are read.
 const STREAM_WINDOW: u32 = 4 * FRAME_BYTES;
@@ -150,12 +151,16 @@ impl LocalSocket {
 
 /// What this host's daemon answers to those who may command it.
 pub fn services(local: Local, images: Images, runtimes: Runtimes, gate: Gate) -> Routes {
-    Routes::new(LocalServer::new(local))
+    let services = Routes::new(LocalServer::new(local))
         .add_service(ImagesServer::new(images))
         .add_service(RuntimeServer::new(RuntimeService(runtimes)))
         .add_service(Before::<ControlServer<()>>::new(gate.clone()))
         .add_service(Before::<LogsServer<()>>::new(gate.clone()))
-        .add_service(Before::<ProxyServer<()>>::new(gate))
+        .add_service(Before::<ProxyServer<()>>::new(gate));
+    // The Engine API calls them without a connection.
+    record_calls(services, |connection| {
+        connection.get::<UdsConnectInfo>()?.peer_cred.map(Peer::Process)
+    })
 }
 
 /// Whether a caller is a process of the host: a task of `rootfs:/` sees the socket's file, too, and
@@ -208,6 +213,10 @@ pub async fn listen(addr: SocketAddr) -> Result<TcpListener, DoorError> {
 /// Answers managers, agents and, for as long as one call takes, strangers, until aborted.
 pub fn serve(listener: TcpListener, credentials: &Credentials, routes: Routes) -> JoinHandle<()> {
     let credentials = credentials.clone();
+    let routes = record_calls(routes, |connection| {
+        let peer = connection.get::<shoal_transport::Peer>()?;
+        Some(Peer::Node(peer.identity.as_ref().map(|it| it.node_id.clone()), peer.addr))
+    });
     let serving = async move { over(shoal_transport::serve(listener, &credentials, routes).await) };
     tokio::spawn(supervise("port", serving))
 }

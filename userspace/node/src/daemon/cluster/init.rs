@@ -292,7 +292,7 @@ impl Cluster {
     /// What the command line tells: where others join now.
     async fn answer(manager: &Manager, record: &Record) -> anyhow::Result<InitResponse> {
         let mut control = ControlClient::new(manager.local_services());
-        let cluster = control.get_cluster(GetClusterRequest {}).await?.into_inner().cluster;
+        let cluster = control.get_cluster(GetClusterRequest::default()).await?.into_inner().cluster;
         let cluster = cluster.context("the manager has no cluster object")?;
         let unlock = control.get_unlock_key(GetUnlockKeyRequest {}).await?.into_inner();
         let tokens = cluster.root_ca.and_then(|root| root.tokens).unwrap_or_default();

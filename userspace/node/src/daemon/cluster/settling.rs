@@ -41,7 +41,7 @@ impl Cluster {
     /// Turns autolock on, and waits until this manager's keys on disk are locked.
     pub(super) async fn turn_autolock_on(&self, manager: &Manager) -> anyhow::Result<()> {
         let mut control = ControlClient::new(manager.local_services());
-        let cluster = control.get_cluster(GetClusterRequest {}).await?.into_inner().cluster;
+        let cluster = control.get_cluster(GetClusterRequest::default()).await?.into_inner().cluster;
         let cluster = cluster.context("the manager has no cluster object")?;
         let (version, mut spec) = (cluster.version(), cluster.spec.unwrap_or_default());
         if !spec.autolock {

@@ -81,7 +81,8 @@ impl Remote {
             else {
                 continue;
             };
-            clients.spawn(api.clone().serve(stream, subject));
+            clients
+                .spawn(api.clone().serve(stream, shoal_audit::Peer::Certificate(subject, client)));
             while clients.try_join_next().is_some() {}
             if clients.len() >= CLIENTS_MAX {
                 clients.join_next().await;
