@@ -103,6 +103,14 @@ fn open<T: ExternalTables>(key: &FlowKey, tables: &T) -> Option<()> {
     )
 }
 
+/// Ends a flow's account by its server's reset, as [`add`] would with more stack.
+#[inline(always)]
+pub(crate) fn note_reset<T: ExternalTables>(key: &FlowKey, tables: &T) {
+    let now = tables.uptime_ms();
+    tables.edit_account(key, |it| (it.times_ms[1], it.ends[1]) = (now, ending(RST)));
+    close(key, tables);
+}
+
 /// Writes what the client has connected to into a flow's new account. Inside [`add`], the lookup
 /// would need too much stack.
 #[inline(always)]

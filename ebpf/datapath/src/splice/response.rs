@@ -86,6 +86,7 @@ const fn is_early_reset(splice: &Splice, sequence: u32, flags: u8) -> bool {
         && splice.header != 0
         && sequence == splice.server_start
         && splice.acknowledged == splice.client_start
+        && splice.ends[1] != CLOSED
         && splice.repeats < RESETS_MAX
 }
 

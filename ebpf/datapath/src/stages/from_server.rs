@@ -11,10 +11,10 @@ use crate::{
     nat::snat_port::response_key,
     respond::segment,
     wire::bytes::mac_words,
-    wire::ip::{Coverage, Family},
+    wire::ip::{Coverage, Family, tcp_flags},
     wire::layout::icmp,
     wire::packet::put_macs,
-    wire::protocol::both_ports,
+    wire::protocol::{RST, both_ports},
 };
 
 /// The ICMP type "destination unreachable".
@@ -54,7 +54,10 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T, add: Counter
         return Ok(reject(Reason::TcTooBig, mtu, tables));
     }
     binding::track(packet, (&ip, Side::Task), (&key, binding), tables);
-    account::note(packet, (&ip, Side::Task), binding, tables);
+    // A splice may answer a reset, and accounts for those that it passes on.
+    if binding.extensions & Binding::SPLICED == 0 || tcp_flags(packet, &ip) & RST == 0 {
+        account::note(packet, (&ip, Side::Task), binding, tables);
+    }
     let ports = both_ports(u16::from_be(flow.task_port), u16::from_be(flow.client_port));
     translate(packet, &ip, ([&flow.task, &flow.client], ports), forwarder.inner_mtu)?;
     // A forwarder is its own gateway.

@@ -1,6 +1,6 @@
 //! The accounts of the access log.
 
-use shoal_datapath::abi::{Account, CLOSED, FINISHED, HAS_ACCESS_LOG};
+use shoal_datapath::abi::{Account, CLOSED, FINISHED, HAS_ACCESS_LOG, Splice};
 use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN};
 
 use super::super::super::external::CAPACITY;
@@ -49,7 +49,18 @@ pub(super) fn cases(tcp: Setup) -> Vec<Case> {
         world.external.bindings.values_mut().for_each(|it| it.uplink = INTERFACE);
     });
     let counted = Some(Account { bytes: [13, 20], ..later });
+    let spliced = |name, flags| {
+        tcp.logged(name, &tcp.response(flags).numbers(7, 0), Some(old)).when(|world| {
+            let splice =
+                Splice { server_start: 7, header: 28, phase: Splice::OPEN, ..<_>::default() };
+            world.external.splices.insert(old.key, splice);
+            world.external.bindings.values_mut().for_each(|it| it.extensions |= Binding::SPLICED);
+        })
+    };
+    let aborted = Account { ends: [0, CLOSED], ..later };
     vec![
+        leaves(spliced("a reset that gets the header ends no account", RST), SENT, Some(old), &[]),
+        leaves(spliced("one that reaches the client does", RST | ACK), RETURNED, None, &[aborted]),
         leaves(first, SENT, Some(Account { bytes: [8, 0], ..udp.account() }), &[]),
         leaves(syn, SENT, Some(Account { flow, ..new }), &[]),
         leaves(tcp.logged("no other segment does", &data, None), SENT, None, &[]),

@@ -203,6 +203,7 @@ fn losses(tcp: Setup) -> Vec<Case> {
             Splice { acknowledged: OWN + 1, ..open },
         ),
         final_reset("and one that aborts an open connection", RST | ACK, confirmed),
+        final_reset("or has done so", RST, Splice { ends: [0, CLOSED], ..confirmed }),
         tcp.dropped(
             "but not for ever",
             &from_server(ACK, REAL),
