@@ -70,6 +70,9 @@ fn each_administrative_action_leaves_one_record_without_a_secret() {
     on_n1("shoal update --task-history-limit 7", &["Control/UpdateCluster", "=7"]);
     on_n1("! $DOCKER container pause absent", &["call=\"POST /containers/absent/pause\""]);
 
+    let mistaken = "! shoal task exec db.1 \"mysql -p$SECRET\"";
+    check(&cluster, mistaken, "n2", &[&["program=mysql\""], &["/start"]]);
+
     // The task's node records who has entered it.
     let entered: [&[&str]; 2] =
         [&["Local/FindTask", "@n1\"", "program=echo"], &["/start", "@n1\""]];

@@ -7,8 +7,9 @@ use shoal_api::escape;
 
 /// The texts that are shown, by the names of their fields, besides those that end in `_id`.
 /// Numbers, booleans and enums are shown too. Of any other field, only the path is.
-const SHOWN: [&str; 19] = [
+const SHOWN: [&str; 20] = [
     "add",
+    "addr",
     "address",
     "addrs",
     "advertise_addr",
@@ -31,6 +32,8 @@ const SHOWN: [&str; 19] = [
 /// With these limits, a record fits the journal's longest line.
 const FIELDS_MAX: usize = 150;
 const FIELD_BYTES_MAX: usize = 200;
+/// Variables or labels that are named, so that they leave room for the later fields.
+const KEYS_MAX: usize = 30;
 
 /// Changed fields, as `path` or `path=value`.
 #[derive(Default)]
@@ -89,12 +92,14 @@ impl Fields {
         old: &BTreeMap<String, V>,
         new: &BTreeMap<String, V>,
     ) {
-        for key in BTreeSet::from_iter(old.keys().chain(new.keys())) {
-            match new.get(key) {
-                None => self.push(&format!("{path}.{key}=(removed)")),
-                value if value != old.get(key) => self.push(&format!("{path}.{key}")),
-                Some(_) => {}
-            }
+        let mut keys = BTreeSet::from_iter(old.keys().chain(new.keys()));
+        keys.retain(|key| old.get(*key) != new.get(*key));
+        for key in keys.iter().take(KEYS_MAX) {
+            let value = if new.contains_key(*key) { "" } else { "=(removed)" };
+            self.push(&format!("{path}.{key}{value}"));
+        }
+        if keys.len() > KEYS_MAX {
+            self.push(&format!("{path}=({} more)", keys.len() - KEYS_MAX));
         }
     }
 
@@ -114,7 +119,9 @@ impl Fields {
         self.count += 1;
         if self.count <= FIELDS_MAX {
             let kept = escape::truncated(field, FIELD_BYTES_MAX);
-            self.shown.push(format!("{kept}{}", if kept == field { "" } else { "…" }));
+            // The log would make these longer, and a comma would begin another field.
+            let plain = kept.replace(|it: char| it == ',' || it.escape_debug().len() > 1, "?");
+            self.shown.push(format!("{plain}{}", if kept == field { "" } else { "…" }));
         }
     }
 
@@ -131,15 +138,22 @@ fn key(key: &MapKey) -> String {
     key.as_str().map_or_else(|| format!("{key:?}"), str::to_owned)
 }
 
+/// An entry that is not `NAME=VALUE` may be a mistyped secret, and so has no name here.
 fn variables(list: &[Value]) -> BTreeMap<String, &str> {
+    let is_name = |name: &&str| name.chars().all(|it| it.is_alphanumeric() || "_.-".contains(it));
+    let name = |entry: &str| Some(entry.split_once('=')?.0).filter(is_name).map(str::to_owned);
     let entries = list.iter().filter_map(Value::as_str);
-    entries.map(|it| (it.split('=').next().unwrap_or_default().to_owned(), it)).collect()
+    entries.map(|it| (name(it).unwrap_or_else(|| "(unnamed)".to_owned()), it)).collect()
 }
 
 /// `None` for a value that is hidden.
 fn text(field: &FieldDescriptor, value: &Value) -> Option<String> {
     let is_shown = SHOWN.contains(&field.name()) || field.name().ends_with("_id");
     Some(match (value, field.kind()) {
+        // Users mistake the program for a command line.
+        (Value::String(text), _) if field.name() == "program" => {
+            text.split_whitespace().next()?.to_owned()
+        }
         (Value::String(text), _) if is_shown => text.clone(),
         (Value::List(items), _) if is_shown => {
             Vec::from_iter(items.iter().filter_map(|it| text(field, it))).join(" ")
@@ -151,6 +165,7 @@ fn text(field: &FieldDescriptor, value: &Value) -> Option<String> {
             value.splitn(words + 1, '_').last()?.to_owned()
         }
         (Value::Bool(it), _) => it.to_string(),
+        (Value::F64(it), _) => it.to_string(),
         (Value::I32(it), _) => it.to_string(),
         (Value::I64(it), _) => it.to_string(),
         (Value::U32(it), _) => it.to_string(),
@@ -202,11 +217,21 @@ mod tests {
     }
 
     #[test]
-    fn a_record_has_a_limited_length() {
-        let env = (0..1_000).map(|it| format!("{it}{}=1", "é".repeat(500))).collect();
-        let new = request(0, ContainerSpec { env, ..<_>::default() });
+    fn a_record_has_a_limited_length_and_variables_hide_no_mount() {
+        let env = (0..1_000).map(|it| format!("V{it}=1")).collect();
+        let mount = Mount { source: "\u{1}, a=".repeat(100), ..<_>::default() };
+        let new = request(0, ContainerSpec { env, mounts: vec![mount; 200], ..<_>::default() });
         let all = changes(&request(0, ContainerSpec::default()), &new);
-        assert!(all.len() < 32 << 10 && all.ends_with("…, and 850 more"), "{}", all.len());
+        assert!(all.contains("env=(970 more), mounts[0].source=?? a=?? a="), "{all}");
+        assert!(format!("{all:?}").len() < 32 << 10 && all.ends_with("…, and 81 more"), "{all}");
+    }
+
+    #[test]
+    fn a_mistyped_variable_is_not_shown() {
+        for entry in ["hunter2", "PASSWORD:hunter2", "PASSWORD:hunter2=="] {
+            let new = request(0, ContainerSpec { env: vec![entry.into()], ..<_>::default() });
+            assert_eq!(changes(&request(0, ContainerSpec::default()), &new), "env.(unnamed)");
+        }
     }
 
     /// A message with the name of each text's field as its value, up to this depth.

@@ -1,6 +1,7 @@
 //! Records gRPC calls.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use axum::body::Body;
 use axum::extract::Request;
@@ -17,7 +18,7 @@ use tonic::{Code, Status};
 use crate::fields::Fields;
 use crate::http;
 use crate::methods::{self, Rule};
-use crate::peer::{Caller, Peer};
+use crate::peer::{Caller, Origin, Peer};
 use crate::record::{self, Details, Outcome};
 
 /// A message begins with a flag and its length.
@@ -26,7 +27,7 @@ const PREFIX: usize = 5;
 /// Wraps services so that their calls are recorded, and name their [`User`].
 ///
 /// * `peer_of` - finds the peer in what the server knows of a connection. Without one, a call
-///   is that of the [current](Peer::current) peer.
+///   is that of the [current](Origin::current) origin.
 #[must_use]
 pub fn record_calls(services: Routes, peer_of: fn(&Extensions) -> Option<Peer>) -> Routes {
     let layer = from_fn(move |request, next| serve(request, next, peer_of));
@@ -49,7 +50,10 @@ async fn serve(
         name,
         rule,
         method,
-        caller: peer.unwrap_or_else(Peer::current).identify().await,
+        caller: match peer {
+            Some(peer) => peer.identify().await,
+            None => Origin::current().caller.await,
+        },
         request: http::Request::current(),
         first: Arc::default(),
         subject: SubjectSlot::default(),
@@ -109,7 +113,10 @@ impl Call {
             Rule::Always => true,
             Rule::IfDenied => is_denied,
             Rule::IfFound => self.code != Some(Code::NotFound),
-            Rule::IfWithTokens => is_denied || declines_tokens() == Some(false),
+            // A request that is refused may not have been read.
+            Rule::IfWithTokens => {
+                is_denied || !declines_tokens().unwrap_or_else(|| self.code != Some(Code::Ok))
+            }
         }
     }
 
@@ -142,11 +149,13 @@ impl Drop for Call {
             Some(Code::Ok) => Outcome::Ok,
             Some(code) => Outcome::Failed(format!("{code:?}")),
         };
-        let request = self.request.as_ref().map(|it| it.cover());
-        record::write(&self.name, &self.caller, &outcome, || Details {
-            request,
+        let is_written = record::write(&self.name, &self.caller, &outcome, || Details {
+            request: self.request.as_ref().map(|it| it.line.clone()),
             object: self.subject.get().map(|Subject { name, .. }| name.clone()),
             fields: self.fields(),
         });
+        if let Some(request) = self.request.as_ref().filter(|_| is_written) {
+            request.has_record(&outcome).store(true, Relaxed);
+        }
     }
 }

@@ -14,5 +14,5 @@ mod refusals;
 
 pub use grpc::record_calls;
 pub use http::record_request;
-pub use peer::{Peer, shares_our_pids};
+pub use peer::{Origin, Peer, shares_our_pids};
 pub use record::TARGET;

@@ -14,7 +14,7 @@ pub(crate) enum Rule {
     Always,
     /// Another node records what it leads to, so it counts only if its caller lacks the right.
     IfDenied,
-    /// It enters a task. If this node has no such task, the caller goes on to another.
+    /// It enters a task or a network. If there is no such thing, the caller goes on elsewhere.
     IfFound,
     /// It reveals the join tokens unless it asks for none.
     IfWithTokens,
@@ -26,7 +26,9 @@ pub(crate) enum Rule {
 pub(crate) fn rule(name: &str) -> Option<Rule> {
     let is_harmless = match name.split_once('/')? {
         ("Proxy", "Open") | ("Leader", "Forward") => return Some(Rule::IfDenied),
-        ("Local", "FindTask") => return Some(Rule::IfFound),
+        ("Local", "FindTask" | "PrepareContainer" | "ConnectContainer") => {
+            return Some(Rule::IfFound);
+        }
         ("Control", "GetCluster") => return Some(Rule::IfWithTokens),
         ("Raft" | "Dispatcher" | "LogBroker" | "ProxyBroker", _) => true,
         ("Ca", method) => method == "Renew",

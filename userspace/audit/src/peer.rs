@@ -4,6 +4,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, Shared, join};
 use shoal_api::escape;
 use tokio::net::unix::UCred;
 use tokio::task::spawn_blocking;
@@ -30,31 +32,57 @@ pub enum Peer {
 }
 
 /// A peer in words.
+#[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) user: String,
     /// The program or the address that the call came from.
     pub(crate) client: Option<String>,
+    /// Whether it has come to the managers' port, as anybody can.
+    pub(crate) is_at_port: bool,
 }
 
-tokio::task_local!(static PEER: Peer);
+/// The connection of the Engine API that a request has come by. Its peer is identified once.
+#[derive(Clone)]
+pub struct Origin {
+    pub(crate) caller: Shared<BoxFuture<'static, Caller>>,
+    /// Whether it is a tunnel from a manager.
+    pub is_relayed: bool,
+}
 
-impl Peer {
-    /// Attributes all calls that a future makes within the daemon to this peer.
-    pub async fn scope<F: Future>(self, future: F) -> F::Output {
-        PEER.scope(self, future).await
+tokio::task_local!(static ORIGIN: Origin);
+
+impl Origin {
+    fn of(peer: Peer) -> Self {
+        let is_relayed = matches!(peer, Peer::Relayed(_));
+        Self { caller: peer.identify().boxed().shared(), is_relayed }
     }
 
-    /// The peer whose request this Tokio task is serving.
+    /// That of the request which this Tokio task is serving.
     #[must_use]
     pub fn current() -> Self {
-        PEER.try_with(Clone::clone).unwrap_or_default()
+        ORIGIN.try_with(Clone::clone).unwrap_or_else(|_| Self::of(Peer::Unknown))
+    }
+
+    /// Attributes all calls that a future makes within the daemon to it.
+    pub async fn scope<F: Future>(self, future: F) -> F::Output {
+        ORIGIN.scope(self, future).await
+    }
+}
+
+impl Peer {
+    /// Serves this peer's connection, and attributes all its calls to it. No request waits for the
+    /// lookup: the server would drop one whose client has finished sending meanwhile.
+    pub async fn scope<F: Future>(self, connection: F) -> F::Output {
+        let origin = Origin::of(self);
+        join(origin.caller.clone(), origin.scope(connection)).await.1
     }
 
     pub(crate) async fn identify(self) -> Caller {
+        let is_at_port = matches!(self, Self::Node(..));
         let (user, client) = match self {
             Self::Process(process) => {
                 let found = timeout(LOOKUP_TIMEOUT, spawn_blocking(move || examine(process))).await;
-                found.ok().and_then(Result::ok).unwrap_or_else(|| (process.uid().to_string(), None))
+                found.ok().and_then(Result::ok).unwrap_or_else(|| (only_uid(process), None))
             }
             Self::Certificate(subject, address) => (subject, Some(address.to_string())),
             Self::Node(Some(id), address) => (format!("node:{id}"), Some(address.to_string())),
@@ -65,8 +93,13 @@ impl Peer {
             Self::Relayed(_) | Self::Unknown => ("unknown".to_owned(), None),
         };
         let user = escape::truncated(&escape::terminal(&user), NAME_BYTES_MAX).to_owned();
-        Caller { user, client }
+        Caller { user, client, is_at_port }
     }
+}
+
+/// The name of a process of which nothing else is known. It may be the host's or a task's.
+fn only_uid(process: UCred) -> String {
+    format!("uid:{}", process.uid())
 }
 
 /// A process's user, and its program with its pid.
@@ -76,19 +109,20 @@ fn examine(process: UCred) -> (String, Option<String>) {
         String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default())
             .into_owned()
     };
-    let (is_ours, program) = (shares_our_pids(pid), read("comm"));
-    let client = Some(format!("{}[{pid}]", program.trim_end()));
-    // Of a process that has ended, only the UID is known.
-    if !is_ours && fs::exists(format!("/proc/{pid}/ns/pid")).is_ok_and(|it| it) {
+    let user = if shares_our_pids(pid) {
+        // The login UID survives sudo. It is -1 outside of a login session.
+        let login = read("loginuid").parse().ok().filter(|uid| *uid != u32::MAX);
+        let uid = login.unwrap_or_else(|| process.uid());
+        let user = nix::unistd::User::from_uid(uid.into()).ok().flatten();
+        user.map_or_else(|| uid.to_string(), |it| it.name)
+    } else {
         let environment = read("environ");
         let task = environment.split('\0').find_map(|it| it.strip_prefix("SHOAL_TASK_NAME="));
-        return (task.map_or_else(|| "container".into(), |name| format!("task:{name}")), client);
-    }
-    // The login UID survives sudo. It is -1 outside of a login session.
-    let login = read("loginuid").parse().ok().filter(|uid| *uid != u32::MAX);
-    let uid = login.unwrap_or_else(|| process.uid());
-    let user = nix::unistd::User::from_uid(uid.into()).ok().flatten();
-    (user.map_or_else(|| uid.to_string(), |it| it.name), client)
+        task.map_or_else(|| "container".into(), |name| format!("task:{name}"))
+    };
+    let client = format!("{}[{pid}]", read("comm").trim_end());
+    let has_ended = fs::read_link(format!("/proc/{pid}/ns/pid")).is_err();
+    if has_ended { (only_uid(process), None) } else { (user, Some(client)) }
 }
 
 /// Whether a process has this daemon's pid namespace; one that is gone has not.

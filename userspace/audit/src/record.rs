@@ -34,23 +34,30 @@ pub(crate) struct Details {
     pub(crate) fields: Option<String>,
 }
 
+/// Returns whether it has written the record.
+///
 /// * `details` - is not called for a record that is left out.
 pub(crate) fn write(
     call: &str,
-    Caller { user, client }: &Caller,
+    Caller { user, client, is_at_port }: &Caller,
     outcome: &Outcome,
     details: impl FnOnce() -> Details,
-) {
+) -> bool {
+    let is_limited = match outcome {
+        Outcome::Ok => false,
+        Outcome::Failed(_) => true,
+        Outcome::Interrupted => *is_at_port,
+    };
     let (omitted, is_admitted) = {
         let mut refusals = REFUSALS.lock();
         let omitted = refusals.roll_over(Instant::now());
-        (omitted, !matches!(outcome, Outcome::Failed(_)) || refusals.admit(user))
+        (omitted, !is_limited || refusals.admit(user))
     };
     for (user, count) in omitted {
         info!(target: TARGET, user, count, "further failed calls were not recorded");
     }
     if !is_admitted {
-        return;
+        return false;
     }
     let result = match outcome {
         Outcome::Ok => "ok",
@@ -59,4 +66,5 @@ pub(crate) fn write(
     };
     let Details { request, object, fields } = details();
     info!(target: TARGET, call, result, user, client, request, object, fields);
+    true
 }

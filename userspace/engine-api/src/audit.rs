@@ -2,7 +2,7 @@
 
 use axum::http::header::UPGRADE;
 use axum::http::{Method, Request};
-use shoal_audit::Peer;
+use shoal_audit::Origin;
 use shoal_proxy::{frames, grpc};
 
 use crate::read_only;
@@ -12,7 +12,7 @@ pub fn is_recorded<B>(request: &Request<B>) -> bool {
     let (method, path) = (request.method(), request.uri().path());
     // In a tunnel, these only carry gRPC calls, which are judged by themselves.
     let is_grpc = |(name, streaming): &(&str, _)| frames::path(name, *streaming) == path;
-    if matches!(Peer::current(), Peer::Relayed(_))
+    if Origin::current().is_relayed
         && (path == grpc::UPGRADE_PATH || grpc::METHODS.iter().any(is_grpc))
     {
         return false;

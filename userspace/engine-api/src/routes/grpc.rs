@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioExecutor;
 use shoal_api::bulk::WINDOW_BYTES;
-use shoal_audit::Peer;
+use shoal_audit::Origin;
 use shoal_client::Client;
 use shoal_proxy::frames;
 use shoal_proxy::grpc::{self, Streaming};
@@ -37,9 +37,9 @@ impl Switch {
     pub async fn serve(self, client: Client) -> hyper::Result<()> {
         let Some(upgrade) = self.0.get().cloned() else { return Ok(()) };
         // Each call runs in a Tokio task of its own.
-        let peer = Peer::current();
+        let origin = Origin::current();
         let service = service_fn(move |request: hyper::Request<_>| {
-            let call = peer.clone().scope(call(client.clone(), request.map(GrpcBody::new)));
+            let call = origin.clone().scope(call(client.clone(), request.map(GrpcBody::new)));
             async { Ok::<_, Infallible>(call.await.unwrap_or_else(Status::into_http)) }
         });
         let mut server = http2::Builder::new(TokioExecutor::new());

@@ -191,7 +191,8 @@ impl Control for ControlRpc {
         };
         match self.write(request, kind).await? {
             Of::Cluster(cluster) => {
-                Ok(Response::new(UpdateClusterResponse { cluster: Some(cluster.redacted()) }))
+                let cluster = Some(cluster.redacted().without_tokens());
+                Ok(Response::new(UpdateClusterResponse { cluster }))
             }
             _ => Err(status::unexpected()),
         }

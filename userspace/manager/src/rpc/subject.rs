@@ -12,7 +12,8 @@ pub(super) fn of(store: &Store, write: &Write) -> Option<Subject> {
         Write::UpdateService(it) => {
             let old = Service::clone(store.service(&it.service_id)?).redacted();
             let whole = |spec: &Option<ServiceSpec>| spec.clone().map(ServiceSpec::with_defaults);
-            (old.name().to_owned(), encoded(whole(&old.spec).as_ref(), whole(&it.spec).as_ref()))
+            let new = if it.rollback { &old.previous_spec } else { &it.spec };
+            (old.name().to_owned(), encoded(whole(&old.spec).as_ref(), whole(new).as_ref()))
         }
         Write::UpdateNode(it) => {
             let old = store.node(&it.node_id)?;

@@ -44,7 +44,8 @@ async fn a_rotated_token_lets_nobody_in_any_more_and_the_new_one_does() {
     let host = &cluster.hosts[cluster.follower().await];
     let old = host.tokens().await;
     let new = update(host, |request| request.rotate_worker_token = true).await.unwrap();
-    let new = new.root_ca.unwrap().tokens.unwrap();
+    assert_eq!(new.root_ca.unwrap().tokens, None, "an update reveals no token");
+    let new = host.tokens().await;
     assert_ne!(new.worker, old.worker);
     assert_eq!(new.manager, old.manager, "the other one stays");
     for through in &cluster.hosts {
@@ -97,8 +98,8 @@ async fn the_cluster_is_shown_without_its_keys_and_its_unlock_key_to_managers_on
     for shown in [locked, host.cluster().await] {
         let root_ca = shown.root_ca.unwrap();
         assert_eq!(root_ca.signing.unwrap().key_pem, "");
-        assert!(root_ca.tokens.unwrap().worker.starts_with("SWMTKN-1-"));
     }
+    assert!(host.tokens().await.worker.starts_with("SWMTKN-1-"));
     let key = host.control().get_unlock_key(shoal_api::GetUnlockKeyRequest {}).await.unwrap();
     let key = key.into_inner().unlock_key;
     assert!(key.starts_with("SWMKEY-1-"), "{key}");
