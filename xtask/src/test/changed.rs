@@ -27,7 +27,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "client/src/host",
             "client/src/client",
             "login",
-            "daemon/user",
+            "audit/src/peer",
             "leader/users",
         ],
     ),

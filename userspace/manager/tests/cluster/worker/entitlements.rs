@@ -117,7 +117,7 @@ const DECISIONS: &[(&str, Decision, &str)] = &[
     // ProxyBroker
     ("ProxyPiece", Checked, "connection_id"),
     ("ProxyPiece", Stated, "data done"),
-    ("ProxyPiece", Ignored, "node_id"),
+    ("ProxyPiece", Ignored, "node_id user"),
 ];
 
 fn decision(field: &Field) -> Decision {
