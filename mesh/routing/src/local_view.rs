@@ -3,7 +3,7 @@
 //! A backend that should get no new connections is treated as draining: the others take its ring
 //! slots, and searches still find its connections. So a false alarm breaks none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::BackendState;
 
@@ -75,6 +75,8 @@ pub struct LocalView {
     pub nodes: BTreeMap<u16, Reach>,
     /// By backend number.
     pub backends: BTreeMap<u32, Condition>,
+    /// Other nodes' backends that are not ready by the routes, but ready by their node's report.
+    pub cleared: BTreeSet<u32>,
     /// What keeps this node from passing health checks, whatever its routes are.
     pub unhealthy: Option<Unhealthy>,
     /// It has no session with a manager.

@@ -198,8 +198,9 @@ impl Agent {
         housekeeping.spawn(supervise("flow-sweep", sweep_flows(measured.clone())));
         let ipsec = IpsecSender::new(handles.ipsec_peers);
         // The data plane and the probes follow each other.
-        let local_view = watch::Sender::default();
+        let (local_view, first_view) = (watch::Sender::default(), oneshot::channel());
         let setup = Setup {
+            first_view: first_view.1,
             conditions: conditions.subscribe(),
             local_view: local_view.subscribe(),
             ..Setup::new(&config.node_id, &config.state_dir)
@@ -211,6 +212,7 @@ impl Agent {
             conditions: conditions.subscribe(),
             alone_since: notifications.alone_since.subscribe(),
             local_view,
+            first_view: Some(first_view.0),
             wireguard: handles.wireguard,
             ipsec: ipsec.clone(),
             watchdog: handles.watchdog,
@@ -277,6 +279,7 @@ impl Agent {
             .spawn(supervise("host-dns", shoal_runtime::host_servers::follow(tasks.clone())));
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, dataplane.clone(), peers.receiver(), ipsec);
+        peers.begin();
         let paths = data_path.ways(&dataplane, config.data_path_port);
         let request = SessionRequest {
             node_id: config.node_id,

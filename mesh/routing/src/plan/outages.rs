@@ -54,7 +54,25 @@ impl State {
             }
         }
         self.share_refusals(&mut view);
+        for (number, presumed) in self.unreported(own) {
+            let known = view.backends.entry(number).or_insert(presumed);
+            *known = presumed.max(*known);
+        }
         view
+    }
+
+    /// Other nodes' backends that are not ready by the routes, and on which those nodes have not
+    /// reported yet, each with the worst that may be the reason. The routes do not say whether a
+    /// server refuses its check.
+    fn unreported(&self, own: u16) -> impl Iterator<Item = (u32, Condition)> {
+        let LocalView { backends: reported, cleared, .. } = &self.local_view;
+        (self.backends.values())
+            .filter(move |it| it.not_ready && it.node != u32::from(own))
+            .filter(|it| !reported.contains_key(&it.number) && !cleared.contains(&it.number))
+            .map(|it| match it.external_backend.is_empty() {
+                true => (it.number, Condition::NotReady),
+                false => (it.number, Condition::Ended),
+            })
     }
 
     /// Refuses new connections to the overlay addresses behind which no task is reachable.

@@ -17,6 +17,7 @@ mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -340,7 +341,15 @@ impl Prober {
         }
         self.carries_foreign = carries_foreign;
         let replies = if carries_foreign { "dsr" } else { "tunnel" };
-        match self.dataplane.probed(carries_foreign).await {
+        // The data plane may itself wait for the other nodes' reports, which arrive on this socket.
+        let mut changed = pin!(self.dataplane.probed(carries_foreign));
+        let changed = loop {
+            tokio::select! {
+                changed = &mut changed => break changed,
+                _ = self.answer_until(Instant::now() + ROUND_INTERVAL, 0, usize::MAX) => {}
+            }
+        };
+        match changed {
             Ok(()) => {
                 tracing::info!(
                     replies,

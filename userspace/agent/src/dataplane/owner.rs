@@ -14,7 +14,7 @@ use shoal_api::{
 };
 use shoal_loops::{Backoff, End};
 use shoal_routing::{DataplaneDriver, Gap, LocalView, Pending, State};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
 use super::bypass;
@@ -31,9 +31,6 @@ use crate::traces::Traces;
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 /// Longest delay: an operator who repaired the cause sees the effect soon.
 const RETRY_MOST: Duration = Duration::from_secs(5);
-
-/// How long a new daemon needs to suspect a dead host.
-const FIRST_PROBES: Duration = Duration::from_millis(400);
 
 /// Between two looks at what changes without an event: the driver's troubles, and the age of
 /// former tasks' addresses.
@@ -55,6 +52,8 @@ pub(crate) struct Setup {
     pub(crate) conditions: watch::Receiver<ByTask>,
     /// What is known of the other nodes.
     pub(crate) local_view: watch::Receiver<LocalView>,
+    /// Ends once these two have what the last daemon knew.
+    pub(crate) first_view: oneshot::Receiver<()>,
     pub(crate) resync_every: Duration,
 }
 
@@ -66,6 +65,7 @@ impl Setup {
             file: state_dir.join(ROUTES),
             conditions: watch::channel(ByTask::new()).1,
             local_view: watch::channel(LocalView::default()).1,
+            first_view: oneshot::channel().1,
             resync_every: RESYNC_INTERVAL,
         }
     }
@@ -305,13 +305,15 @@ impl Owner {
         };
         (self.state, self.recalled) = (state, true);
         self.read_routes();
-        // The kernel's rings may avoid dead hosts: the first plan waits until those are known
-        // again.
         self.outputs.names.send_replace(self.state.names().clone());
-        // They may avoid failing tasks, too. Reports of those are read only from known nodes.
+        // Reports are read only from known nodes.
         publish(&self.outputs.nodes, self.others());
         self.outputs.routes.send_replace(self.routes.clone().unwrap_or_default());
-        self.retry_at = Some(Instant::now() + FIRST_PROBES);
+        // The kernel's rings may avoid dead hosts and failing backends. Nothing makes a plan until
+        // those are known again.
+        let _ = (&mut self.setup.first_view).await;
+        self.read_local_view();
+        self.apply().await;
     }
 
     fn read_routes(&mut self) {

@@ -38,6 +38,8 @@ pub(crate) struct Routes {
     pub(crate) siblings: BTreeMap<u32, Vec<(u32, u16)>>,
     /// The forwarders of each external backend of each ring, with their nodes.
     forwarders: Vec<Vec<(u32, u16)>>,
+    /// The other nodes' backends that are not ready.
+    pub(crate) not_ready: Vec<u32>,
     /// This node's forwarders, by task id.
     pub(crate) own_forwarders: BTreeMap<String, Forwarding>,
     /// This node's tasks whose services are balanced by connections, by id.
@@ -125,6 +127,7 @@ impl Routes {
                 routes.sticky.extend(sticky.get(&backend.service).map(|_| backend.task_id.clone()));
             } else if backend.may_serve() {
                 routes.peers.entry(node).and_modify(|peer| peer.backends.push(backend.number));
+                routes.not_ready.extend(backend.not_ready.then_some(backend.number));
             }
         }
         routes.forwarders = forwarders.into_values().collect();

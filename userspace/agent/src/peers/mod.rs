@@ -43,7 +43,8 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Starts the thread. Without an address or a kernel that stores responses, nothing is probed.
+    /// Starts the thread, which waits for [`begin`](Self::begin). Without an address or a kernel
+    /// that stores responses, nothing is probed.
     pub(crate) fn watch(
         own: Option<SocketAddr>,
         responses: Option<ProbeResponses>,
@@ -73,6 +74,12 @@ impl Peers {
             Self { findings, events: Arc::new(events), encryption: watch::Sender::default() };
         wireguard.iter().for_each(|wireguard| wireguard.listen(peers.listener()));
         peers
+    }
+
+    /// Lets the thread probe and respond. The conditions of this node's tasks must be known.
+    pub(crate) fn begin(&self) {
+        // It fails if there is no thread.
+        let _ = self.events.send(Event::Wake);
     }
 
     fn listener(&self) -> Listener {

@@ -32,6 +32,8 @@ pub(super) struct Queries {
     noticed: BTreeMap<u16, (Duration, usize)>,
     /// By node, the backends of its last queries, by their rounds.
     asked: BTreeMap<u16, BTreeMap<u64, Vec<u32>>>,
+    /// The backends that had no condition in their last report, each with its node.
+    cleared: BTreeMap<u32, u16>,
     /// By node, the conditions that it has reported.
     reported: BTreeMap<u16, BTreeMap<u32, Condition>>,
     /// The nodes with disputed forwarders: when to ask again, and since when a response is missing.
@@ -52,11 +54,14 @@ impl Queries {
     /// Forgets what the routes no longer have.
     pub(super) fn follow(&mut self, routes: &Routes) {
         self.asked.retain(|node, _| routes.peers.contains_key(node));
+        let exists = |node: &u16, backend: &u32| {
+            routes.peers.get(node).is_some_and(|it| it.backends.binary_search(backend).is_ok())
+        };
         self.reported.retain(|node, reported| {
-            let backends = routes.peers.get(node).map_or(&[][..], |peer| &peer.backends);
-            reported.retain(|backend, _| backends.binary_search(backend).is_ok());
+            reported.retain(|backend, _| exists(node, backend));
             !reported.is_empty()
         });
+        self.cleared.retain(|backend, node| exists(node, backend));
     }
 
     /// The queries to send now, each with its node.
@@ -130,10 +135,13 @@ impl Queries {
         self.disputes.entry(node).and_modify(|(_, missing_since)| *missing_since = None);
         let reported = self.reported.entry(node).or_default();
         for (backend, condition) in backends.into_iter().zip(conditions) {
-            match condition {
-                Some(condition) => reported.insert(backend, condition),
-                None => reported.remove(&backend),
-            };
+            if let Some(condition) = condition {
+                reported.insert(backend, condition);
+                self.cleared.remove(&backend);
+            } else {
+                reported.remove(&backend);
+                self.cleared.insert(backend, node);
+            }
         }
         self.reported.retain(|_, reported| !reported.is_empty());
     }
@@ -157,6 +165,17 @@ impl Queries {
     /// All reported conditions, by backend number.
     pub(super) fn conditions(&self) -> BTreeMap<u32, Condition> {
         self.reported.values().flatten().map(|(backend, it)| (*backend, *it)).collect()
+    }
+
+    /// Those of `backends` that had no condition in their last report.
+    pub(super) fn cleared(&self, backends: &[u32]) -> BTreeSet<u32> {
+        backends.iter().copied().filter(|it| self.cleared.contains_key(it)).collect()
+    }
+
+    /// Whether every node that was to be asked has responded.
+    pub(super) fn are_answered(&self) -> bool {
+        self.noticed.values().all(|(_, tries)| *tries > 0)
+            && self.asked.values().all(BTreeMap::is_empty)
     }
 
     pub(super) fn is_behind(&self) -> bool {

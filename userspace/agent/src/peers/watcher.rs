@@ -18,7 +18,7 @@ use shoal_routing::outlier::Symptoms;
 use shoal_routing::suspicion::{Detector, RETRY};
 use shoal_routing::{Condition, LocalView, Reach, Unhealthy};
 use socket2::{Domain, Protocol, Socket, Type};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tracing::{info, warn};
 
 use super::message::Message;
@@ -34,6 +34,8 @@ use crate::task_state::conditions::ByTask;
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node may be without a manager before newer routes elsewhere make it stale.
 const STALE_AFTER: Duration = Duration::from_secs(staleness::STALE_AFTER as u64);
+/// How long a new daemon needs to suspect a dead host, or to distrust a stopped daemon.
+const FIRST_PROBES: Duration = Duration::from_millis(400);
 /// When a notice about this node's own backends is repeated: at first, and from then on.
 const REPEAT: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
 
@@ -83,6 +85,8 @@ pub(super) struct Watcher {
     /// Since when the node has had no manager, by a clock that is never set.
     alone_since: Option<Duration>,
     told_blocked: bool,
+    /// Since when it has had routes.
+    probes_since: Option<Duration>,
 }
 
 impl Watcher {
@@ -115,10 +119,15 @@ impl Watcher {
             announce_at: None,
             alone_since: None,
             told_blocked: false,
+            probes_since: None,
         })
     }
 
     pub(super) fn run(mut self, inbox: &Receiver<Event>) -> End {
+        // Until the node has adopted its tasks, it would report all of them as healthy.
+        if !inbox.iter().any(|event| matches!(event, Event::Wake)) {
+            return End::Told;
+        }
         let mut deadline = Duration::ZERO;
         loop {
             may_fail("reachability");
@@ -328,9 +337,16 @@ impl Watcher {
         let disputed = self.routes.disputed(&self.wiring.conditions.borrow(), &backends);
         let unconfirmed = self.queries.unconfirmed(&disputed, now);
         backends.extend(unconfirmed.into_iter().map(|it| (it, Condition::NotReady)));
-        let local_view = LocalView { nodes, backends, unhealthy, is_alone };
+        let cleared = self.queries.cleared(&self.routes.not_ready);
+        let local_view = LocalView { nodes, backends, cleared, unhealthy, is_alone };
         if *self.wiring.local_view.borrow() != local_view {
             self.wiring.local_view.send_replace(local_view);
+        }
+        if self.routes.own != 0 && self.wiring.first_view.is_some() {
+            let since = *self.probes_since.get_or_insert(now);
+            if self.queries.are_answered() || now >= since + FIRST_PROBES {
+                self.wiring.first_view = None;
+            }
         }
     }
 
@@ -390,6 +406,8 @@ pub(crate) struct Wiring {
     /// Since when the node has had no manager.
     pub(crate) alone_since: watch::Receiver<Option<SystemTime>>,
     pub(crate) local_view: watch::Sender<LocalView>,
+    /// Dropped once the local view has the other nodes' first responses, or their silence.
+    pub(crate) first_view: Option<oneshot::Sender<()>>,
     pub(crate) wireguard: Option<Arc<dyn Wireguard>>,
     pub(crate) ipsec: IpsecSender,
     pub(crate) watchdog: Option<Watchdog>,

@@ -68,6 +68,24 @@ fn one_nodes_refusal_counts_unless_another_nodes_check_passes() {
 }
 
 #[test]
+fn a_forwarder_that_is_not_ready_gets_clients_only_after_its_node_has_reported() {
+    for route_state in [BackendState::Starting, BackendState::Active] {
+        let mut state = with_backends("192.0.2.1");
+        // This node has no forwarder yet, as after a reboot.
+        state.backends.get_mut(&11).unwrap().set_state(BackendState::Starting);
+        let remote = state.backends.get_mut(&12).unwrap();
+        remote.set_state(route_state);
+        remote.not_ready = true;
+        assert_eq!(used(&mut state, &[]), [0; 0]);
+        assert_eq!(used(&mut state, &[(12, NotReady)]), [12]);
+        // Without a quorum, the routes never say that it has recovered.
+        state.set_local_view(LocalView { cleared: [12].into(), ..<_>::default() });
+        let plan = state.plan("n1");
+        assert_eq!((owners(&plan, 5), plan.frontends[&5432].flags), (vec![12], 0));
+    }
+}
+
+#[test]
 fn the_digest_of_checks_changes_only_when_a_server_is_out() {
     let mut state = with_backends("192.0.2.1 192.0.2.2");
     let mut digest = |conditions: &[_]| {
