@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::shell::git;
 
 /// Parts into which the rotating tests are divided.
-pub const SHARES: u8 = 4;
+pub const SHARES: u8 = 8;
 /// Commits for which a share stays, so that a fix meets the tests that failed.
 const COMMITS_PER_SHARE: u64 = 10;
 /// The same in seconds, for a shallow clone.
@@ -24,6 +24,12 @@ pub fn share(checkout: &Path) -> u8 {
     };
     let share = round.unwrap_or(0) % u64::from(SHARES);
     u8::try_from(share).expect("it is below SHARES") + 1
+}
+
+/// The tests of one share. If there are fewer tests than shares, they take turns.
+pub fn part<T>(tests: Vec<T>, share: u8) -> impl Iterator<Item = T> {
+    let parts = tests.len().clamp(1, SHARES.into());
+    tests.into_iter().skip(usize::from(share - 1) % parts).step_by(parts)
 }
 
 fn number(checkout: &Path, args: &[&str]) -> Result<u64> {
@@ -46,12 +52,19 @@ mod tests {
     }
 
     #[test]
+    fn every_test_is_in_a_share_and_no_share_is_empty() {
+        let shares = |tests| (1..=SHARES).map(move |share| part(Vec::from_iter(0..tests), share));
+        assert!(shares(2).flatten().eq([0, 1, 0, 1, 0, 1, 0, 1]));
+        assert!(shares(10).flatten().eq([0, 8, 1, 9, 2, 3, 4, 5, 6, 7]));
+    }
+
+    #[test]
     fn the_share_of_a_shallow_clone_moves_too() {
         let directory = tempfile::tempdir().unwrap();
         let origin = directory.path();
         git(origin, &["init", "-q"]).unwrap();
         commit(origin, "file", 0);
-        let shares = [6, 12, 18, 24].map(|hour| {
+        let shares = [6, 12, 18, 24, 30, 36, 42, 48].map(|hour| {
             commit(origin, "file", hour);
             let (url, clone) = (format!("file://{}", origin.display()), hour.to_string());
             git(origin, &["clone", "-q", "--depth=1", &url, &clone]).unwrap();
@@ -64,10 +77,12 @@ mod tests {
     fn the_share_moves_on_every_ten_commits() {
         let directory = tempfile::tempdir().unwrap();
         git(directory.path(), &["init", "-q"]).unwrap();
-        let shares = (1..=40).map(|hour| {
+        let shares = (1..=80).map(|hour| {
             commit(directory.path(), "file", hour);
             share(directory.path()).to_string()
         });
-        assert_eq!(shares.collect::<String>(), "1111111112222222222333333333344444444441");
+        let expected =
+            "11111111122222222223333333333444444444455555555556666666666777777777788888888881";
+        assert_eq!(shares.collect::<String>(), expected);
     }
 }

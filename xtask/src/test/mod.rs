@@ -232,32 +232,38 @@ impl Selection {
     fn filter(&self, suite: &Suite) -> Result<String> {
         Ok(match self {
             Self::Whole => "all()".to_owned(),
-            Self::Core => listed("core", suite, &[])?,
+            Self::Core => any_of(listed("core", suite, &[])?),
             Self::Only(tests) => tests.clone(),
             // nextest can partition a run only as a whole, and a second run would leave CPUs idle
             // at the end of the first, so the share's tests are named.
             Self::Share { share, rotating } => {
-                let (core, covered) = (listed("core", suite, &[])?, default::covered(suite.name));
+                let core = any_of(listed("core", suite, &[])?);
+                let covered = default::covered(suite.name);
                 let rotating = format!("({rotating}) - ({core}) - ({covered})");
-                let partition = format!("--partition=count:{share}/{SHARES}");
-                let share = listed(suite.name, suite, &["-E", &rotating, &partition])?;
-                ensure!(share != NO_TEST, "its rotating filter in suites.rs matches no test");
+                let tests = listed(suite.name, suite, &["-E", &rotating])?;
+                ensure!(!tests.is_empty(), "its rotating filter in suites.rs matches no test");
+                let share = any_of(history::part(tests, *share));
                 format!("not ({rotating} | {covered}) | {share}")
             }
         })
     }
 }
 
-/// A filter that names each test that a profile selects in a suite's executables.
-fn listed(profile: &str, suite: &Suite, args: &[&str]) -> Result<String> {
+/// A filter for each test that a profile selects in a suite's executables.
+fn listed(profile: &str, suite: &Suite, args: &[&str]) -> Result<Vec<String>> {
     let mut list = nextest("list", profile, suite)?;
     list.args(["--message-format", "oneline"]).args(args);
     let listed = list.stderr(Stdio::inherit()).output().context("cannot run cargo nextest")?;
     ensure!(listed.status.success(), "nextest cannot list the tests");
-    String::from_utf8(listed.stdout)?.lines().try_fold(NO_TEST.to_owned(), |filter, line| {
+    let filter = |line: &str| {
         let (binary, test) = line.split_once(' ').with_context(|| format!("no test: {line}"))?;
-        Ok(format!("{filter} | binary_id(={binary}) & test(={test})"))
-    })
+        Ok(format!("binary_id(={binary}) & test(={test})"))
+    };
+    String::from_utf8(listed.stdout)?.lines().map(filter).collect()
+}
+
+fn any_of(filters: impl IntoIterator<Item = String>) -> String {
+    filters.into_iter().fold(NO_TEST.to_owned(), |all, filter| format!("{all} | {filter}"))
 }
 
 /// A cluster test needs about a gigabyte, most of it for its hosts' BPF maps.
@@ -299,7 +305,7 @@ mod tests {
     #[test]
     fn the_check_takes_a_share_and_the_other_tiers_take_suites_whole() {
         let check = selected(&Args { share: Some(3), ..Args::default() });
-        let expected = "unit/3 package node/3 cluster/3 xdp/3 docker/3 chaos oracles kernels vm";
+        let expected = "unit/3 package node/3 cluster/3 xdp/3 docker/3 chaos/3 oracles kernels vm";
         assert_eq!(check.join(" "), expected);
         assert_eq!(selected(&Args { all: true, ..Args::default() }), SUITES.map(|it| it.name));
         let suites = vec!["node".to_owned(), "upgrade".to_owned()];

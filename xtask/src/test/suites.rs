@@ -39,7 +39,7 @@ pub const SUITES: [Suite; 25] = [
     suite("cluster", &["e2e", "e2e_demo"], Needs::Tools, Rotating("all()"), 2),
     suite("xdp", &["e2e"], Needs::NativeXdp, Rotating("all()"), 2),
     suite("docker", &["agent", "e2e"], Needs::Tools, Rotating("all()"), 2),
-    suite("chaos", &["chaos"], Needs::Chaos, Always, 1),
+    suite("chaos", &["chaos"], Needs::Chaos, Rotating("test(/_seed$/)"), 1),
     suite("oracles", &["chaos"], Needs::Chaos, Changed(ORACLES_INPUTS), 2),
     suite(
         "kernels",
