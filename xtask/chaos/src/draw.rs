@@ -26,7 +26,7 @@ pub fn plan(seed: u64, length: usize) -> Plan {
         Feature::WrongClock => seed % 19 < 6,
         Feature::ProxyProtocol => seed.is_multiple_of(9),
         Feature::Connections => seed % 23 > 15,
-        Feature::Flood => seed % 29 < 6,
+        Feature::Flood => seed % 29 > 20,
         _ => dice.0.random(),
     });
     let mut plan = Plan { features: features.collect(), steps: Vec::new() };
@@ -34,6 +34,10 @@ pub fn plan(seed: u64, length: usize) -> Plan {
         if pair.iter().all(|it| plan.features.contains(it)) {
             plan.features.remove(&dice.pick(&pair));
         }
+    }
+    // The hosts share two CPUs, which `wireguard-go` already keeps busy without a flood.
+    if plan.features.contains(&Feature::Encryption) {
+        plan.features.remove(&Feature::Flood);
     }
     if let Some(cloud) = Feature::CLOUDS.get((seed % 11) as usize) {
         plan.features.retain(|it| !cloud.rules_out(*it));
