@@ -46,7 +46,7 @@ enum Verb {
         /// Make only the hosts and their links: no daemon, docker0, secondary address or firewall.
         #[arg(long)]
         bare: bool,
-        /// The network between the nodes; CONTRIBUTING.md describes each.
+        /// The network between the nodes; docs/testing.md describes each.
         #[arg(long, default_value = "lan", value_parser = underlays())]
         underlay: Underlay,
     },

@@ -4,7 +4,8 @@ use anyhow::Result;
 
 use super::Lab;
 
-/// The table of `docs/installation.md`.
+/// The table of `docs/installation.md`, without 4789/tcp, which the programs take before an
+/// inbound firewall sees it.
 const DOCUMENTED: [(&str, u16); 4] = [("tcp", 2377), ("udp", 4789), ("udp", 2377), ("udp", 2378)];
 
 impl Lab {
@@ -60,7 +61,8 @@ mod tests {
         let page = std::fs::read_to_string(crate::root().join("docs/installation.md")).unwrap();
         let section = page.split("\n## ").find(|it| it.starts_with("Firewall ports")).unwrap();
         let cells = section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
-        let listed: Vec<_> = cells.skip(2).flat_map(|cell| cell.split(", ")).collect();
+        let mut listed: Vec<_> = cells.skip(2).flat_map(|cell| cell.split(", ")).collect();
+        assert_eq!(listed.remove(2), "4789/tcp");
         assert_eq!(listed, DOCUMENTED.map(|(protocol, port)| format!("{port}/{protocol}")));
     }
 }

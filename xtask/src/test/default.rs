@@ -113,7 +113,7 @@ pub fn run() -> Result<ExitCode> {
     }
     let code = summary.finish()?;
     if !is_check() {
-        println!("CONTRIBUTING.md lists the other suites, and `.ci/run` is the whole check.");
+        println!("docs/testing.md lists the other suites, and `.ci/run` is the whole check.");
     }
     if !is_root() {
         println!(

@@ -1,7 +1,7 @@
 //! Test suites: what each needs, and when it runs.
 //!
 //! A suite's tests are those of the profile with its name in `.config/nextest.toml`.
-//! CONTRIBUTING.md says what each suite finds.
+//! `docs/testing.md` says what each suite finds.
 
 use self::When::{Always, Changed, OnRequest, Rotating};
 use super::needs::Needs;

@@ -1,11 +1,12 @@
 //! The manual's commands, run as they stand.
 //!
-//! On each page, what stands between "```sh" and "```" runs in order on the first host of a fresh
-//! cluster, and after "```sh HOST" on that one. What cannot run in a lab, and what commands print,
-//! is "```text" there.
+//! The [blocks](page) of each page run in order on a fresh cluster, and must print the outputs that
+//! the page shows. With `SHOAL_BLESS=1`, empty output blocks are filled.
 //!
 //! The image `nginx` comes from a mirror on the client's host, which has a stand-in for the public
 //! one.
+
+mod page;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,41 +19,8 @@ use shoal_tests::lab::CLIENT;
 use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::{needs_root, root};
 
+use self::page::{Block, blocks, fill, unprinted};
 use crate::images::registry;
-
-/// Commands that the manual tells to run together.
-#[derive(Debug, PartialEq, Eq)]
-struct Block {
-    /// Where it begins.
-    line: usize,
-    host: String,
-    commands: String,
-}
-
-/// The blocks of a page.
-fn blocks(page: &str) -> Vec<Block> {
-    let mut blocks = Vec::new();
-    let mut open: Option<Option<Block>> = None;
-    for (line, text) in (1..).zip(page.lines()) {
-        match (text.trim_start().strip_prefix("```"), &mut open) {
-            (Some(fence), None) => {
-                let block =
-                    fence.strip_prefix("sh").filter(|host| !host.starts_with(char::is_alphabetic));
-                open = Some(block.map(|host| {
-                    let host = if host.trim().is_empty() { "n1" } else { host.trim() };
-                    Block { line, host: host.to_owned(), commands: String::new() }
-                }));
-            }
-            (Some(_), Some(_)) => blocks.extend(open.take().flatten()),
-            (None, Some(Some(block))) => {
-                block.commands += text;
-                block.commands.push('\n');
-            }
-            (None, _) => {}
-        }
-    }
-    blocks
-}
 
 /// Gives hosts without daemons a mirror that has `nginx`, if the commands of `text` name it.
 fn mirror_for(cluster: &mut Cluster, text: &str) -> Option<Registry> {
@@ -118,8 +86,8 @@ fn follow_and_expect(letter: &str, expected: &[&str], page: &str) {
 fn run(cluster: &Cluster, page: &str, text: &str) -> String {
     let blocks = blocks(text);
     assert!(!blocks.is_empty(), "{page} has no commands");
-    let mut printed = String::new();
-    for Block { line, host, commands } in blocks {
+    let (mut printed, mut untrue) = (String::new(), Vec::new());
+    for Block { line, host, commands, output: shown } in blocks {
         let mut shell = cluster.lab.command(&host, "sh");
         if commands.contains("$TOKEN") {
             shell.env("TOKEN", cluster.must(cluster.lab.token("worker")));
@@ -136,7 +104,20 @@ fn run(cluster: &Cluster, page: &str, text: &str) -> String {
             "docs/{page}:{line}: the mirror lacks an image\n{commands}{err}"
         );
         printed += &out;
+        let Some(shown) = shown else { continue };
+        let state = cluster.lab.host_dir(&host).join("state");
+        let out = out.replace(&*state.to_string_lossy(), "/var/lib/shoal");
+        if shown.is_empty() && std::env::var_os("SHOAL_BLESS").is_some() {
+            let path = root().join("docs").join(page);
+            let text = fs::read_to_string(&path).expect("the page is there");
+            fs::write(path, fill(&text, if out.is_empty() { "nothing" } else { &out })).unwrap();
+        } else if let lines @ [_, ..] = &unprinted(&shown, &out)[..] {
+            untrue.push(format!("docs/{page}:{line} shows\n{}\nbut got\n{out}", lines.join("\n")));
+        } else if shown.is_empty() {
+            untrue.push(format!("docs/{page}:{line} has an empty output: SHOAL_BLESS=1 fills it"));
+        }
     }
+    assert!(untrue.is_empty(), "{}", untrue.join("\n"));
     printed
 }
 
@@ -147,7 +128,12 @@ fn the_readme_works_as_it_stands() {
 
 #[test]
 fn the_tutorial_works_as_it_stands() {
-    follow("mt", "tutorial.md");
+    needs_root!();
+    let text = fs::read_to_string(root().join("docs").join("tutorial.md")).unwrap();
+    let mut cluster = Cluster::hosts("mt", 3);
+    let _mirror = mirror_for(&mut cluster, &text);
+    cluster.lab.nodes().iter().for_each(|host| cluster.must(cluster.lab.start(host)));
+    run(&cluster, "tutorial.md", &text);
 }
 
 #[test]
@@ -166,8 +152,33 @@ fn stateful_services_are_as_their_page_says() {
 }
 
 #[test]
+fn ports_are_published_as_their_page_says() {
+    follow("mp", "networking.md");
+}
+
+#[test]
 fn networks_are_as_their_page_says() {
-    follow("mn", "networking.md");
+    follow("mn", "networks.md");
+}
+
+#[test]
+fn subnets_are_chosen_as_their_page_says() {
+    follow("msn", "subnets.md");
+}
+
+#[test]
+fn a_clustered_service_waits_for_its_members_as_its_page_says() {
+    follow_and_expect("mcs", &["(1 stopped)", "update waits for members"], "clustered-services.md");
+}
+
+#[test]
+fn uplinks_are_as_their_page_says() {
+    follow("mup", "uplinks.md");
+}
+
+#[test]
+fn the_tunnel_is_bypassed_as_its_page_says() {
+    follow("mtb", "tunnel-bypass.md");
 }
 
 #[test]
@@ -196,7 +207,17 @@ fn haproxy_and_keepalived_are_replaced_as_their_page_says() {
     let text = fs::read_to_string(root().join("docs").join("external-backends.md")).unwrap();
     let mut cluster = Cluster::hosts("mex", 5);
     let _mirror = mirror_for(&mut cluster, &text);
-    let _servers = ["n3", "n4", "n5"].map(|host| cluster.must(cluster.lab.nginx(host, 8080)));
+    let (lab, dir) = (&cluster.lab, cluster.lab.dir().display());
+    let request = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=shop.example.com";
+    cluster.must(lab.sh("n3", &format!("{request} -keyout {dir}/key.pem -out {dir}/cert.pem")));
+    let tls = format!("ssl_certificate {dir}/cert.pem; ssl_certificate_key {dir}/key.pem;");
+    let _servers =
+        [("n3", ""), ("n4", "return 503;"), ("n5", "return 503;")].map(|(host, role)| {
+            let ports = [(8080, "", ""), (8443, "ssl", &*tls), (8008, "", role), (5432, "", "")];
+            ports.map(|(port, listen, server)| {
+                cluster.must(lab.nginx_with(host, port, listen, server))
+            })
+        });
     ["n1", "n2"].iter().for_each(|host| cluster.must(cluster.lab.start(host)));
     let printed = run(&cluster, "external-backends.md", &text);
     for part in [r#"{"task":"n"#, "(3/3 external)", "(drained)"] {
@@ -292,7 +313,7 @@ fn an_upgrade_is_prepared_as_its_page_says() {
 
 #[test]
 fn every_page_with_commands_is_followed() {
-    let tests = include_str!("manual.rs");
+    let tests = include_str!("mod.rs");
     let pages = fs::read_dir(root().join("docs")).expect("the manual is there");
     for path in pages.map(|page| page.expect("it can be listed").path()) {
         let is_page = path.extension().is_some_and(|extension| extension == "md");
@@ -302,15 +323,4 @@ fn every_page_with_commands_is_followed() {
         let name = PathBuf::from(path.file_name().expect("a file")).display().to_string();
         assert!(tests.contains(&format!("\"{name}\")")), "no test follows docs/{name}");
     }
-}
-
-#[test]
-fn blocks_know_their_host_and_leave_other_text_out() {
-    let page = "a\n```sh\none\ntwo\n```\n```text\nthree\n```\n  ```sh client\nfour\n  ```\n```shell\nfive\n```\n";
-    let block = |line, host: &str, commands: &str| Block {
-        line,
-        host: host.to_owned(),
-        commands: commands.to_owned(),
-    };
-    assert_eq!(blocks(page), [block(2, "n1", "one\ntwo\n"), block(9, "client", "four\n")]);
 }
