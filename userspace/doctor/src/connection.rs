@@ -105,12 +105,13 @@ pub(crate) async fn examine(
             it.status.as_ref().map(|it| it.pid).filter(|it| *it != 0)?,
         ))
     });
+    let is_published = source.is_none() || is_floating || to_node.is_some();
     let listeners = sample.take(SAMPLE_SIZE).map(|(task, node, pid)| async move {
         let request = ListSocketsRequest { pid, protocol: to.protocol.into() };
         let sockets =
             timeout(TIMEOUT, NodeRuntime::of(client, node, &state.own_id).sockets(request)).await;
         match sockets.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(sockets) => listener(&state.name(task), &sockets, (port, to.protocol)),
+            Ok(sockets) => listener(&state.name(task), &sockets, (port, to.protocol), is_published),
             Err(error) => Area::Listener
                 .warning(&state.name(task), format!("not checked: {}", describe(&error))),
         }
@@ -180,7 +181,12 @@ fn source_of(task: &Task, node: &Node, to: IpAddr, to_node: Option<&Node>) -> So
     }
 }
 
-fn listener(task: &str, sockets: &[SocketAddr], (port, protocol): (u32, Protocol)) -> Finding {
+fn listener(
+    task: &str,
+    sockets: &[SocketAddr],
+    (port, protocol): (u32, Protocol),
+    is_published: bool,
+) -> Finding {
     let on_port = sockets.iter().filter(|it| u32::from(it.port()) == port);
     match on_port.min_by_key(|it| it.ip().is_loopback()) {
         Some(it) if it.ip().is_loopback() => Area::Listener
@@ -193,9 +199,11 @@ fn listener(task: &str, sockets: &[SocketAddr], (port, protocol): (u32, Protocol
             let others = if others.is_empty() { others } else { format!(", only on {others}") };
             Area::Listener
                 .error(task, format!("nothing listens on port {port}/{}{others}", protocol.word()))
-                .fix(
-                    "Use the program's own port; a published port does not apply between services.",
-                )
+                .fix(if is_published {
+                    "Publish the port on which the program listens, as the target port."
+                } else {
+                    "Use the program's own port; a published port does not apply between services."
+                })
         }
     }
 }
@@ -205,6 +213,16 @@ mod tests {
     use shoal_api::{EndpointSpec, NetworkAttachmentConfig, PortConfig, ServiceSpec, TaskSpec};
 
     use super::*;
+
+    #[test]
+    fn the_remedy_for_a_closed_port_fits_the_way_of_the_client() {
+        let sockets = ["0.0.0.0:80".parse().unwrap()];
+        let finding = |is_published| {
+            format!("{:?}", listener("web.1", &sockets, (8080, Protocol::Tcp), is_published))
+        };
+        assert!(finding(true).contains("as the target port"));
+        assert!(finding(false).contains("does not apply between services"));
+    }
 
     /// What `doctor` says of the filters, for a task on the node 10.0.0.1.
     fn verdict(network: &str, to: &str, allowed: &str) -> String {

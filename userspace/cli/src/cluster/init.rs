@@ -26,7 +26,8 @@ pub struct Args {
     /// --data-path-port].
     #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
     data_path_port: u32,
-    /// CIDR from which overlay subnets are allocated. Repeatable [default: 10.0.0.0/8].
+    /// CIDR from which overlay subnets are allocated. Repeatable [default: 10.0.0.0/8, then
+    /// 172.16.0.0/12].
     #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = addrs::pool)]
     default_addr_pool: Vec<String>,
     /// Prefix length of the allocated subnets.

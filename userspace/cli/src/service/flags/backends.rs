@@ -10,7 +10,7 @@ use shoal_api::{ExternalBackend, ServiceSpec};
 pub struct Flags {
     /// Add an external backend, or change its options:
     /// HOST[:PORT][,weight=N][,standby=N][,proxy=v2]. Weight 0 drains it. It keeps its standby and
-    /// proxy options unless you name them. Repeatable.
+    /// proxy options unless you name them, as with standby=0 or proxy=none. Repeatable.
     #[arg(long, value_name = "BACKEND")]
     backend_add: Vec<Added>,
     /// Remove an external backend. Its connections drain for --stop-grace-period, or 5m.
