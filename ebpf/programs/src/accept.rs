@@ -12,7 +12,7 @@ use core::ffi::c_void;
 
 use aya_ebpf::{
     Global,
-    bindings::{__sk_buff, BPF_TCP_LISTEN, TC_ACT_UNSPEC},
+    bindings::{__sk_buff, BPF_TCP_LISTEN, TC_ACT_SHOT, TC_ACT_UNSPEC},
     btf_maps::Array,
     helpers::{bpf_sk_release, bpf_skc_lookup_tcp, bpf_skc_to_tcp_sock},
     macros::{btf_map, classifier},
@@ -70,24 +70,33 @@ struct Tuple<A> {
 struct Task(*mut __sk_buff);
 
 impl Task {
+    /// Calls `then` with the segment's socket, if that is a listener. Returns whether it is.
     #[inline(always)]
-    fn assign<A>(&self, mut tuple: Tuple<A>, attributes: &Attributes) {
+    fn with_listener<F: Family>(&self, ip: &Ip<F>, then: impl FnOnce(*mut c_void)) -> bool {
+        let ports = (u32::from(ip.source_port) << 16 | u32::from(ip.destination_port)).to_be();
+        let (source, destination) = (F::wide(ip.source), F::wide(ip.destination));
+        if F::IS_IPV6 {
+            self.look_up(Tuple { ends: [source, destination], ports }, then)
+        } else {
+            self.look_up(Tuple { ends: [unmapped(&source), unmapped(&destination)], ports }, then)
+        }
+    }
+
+    #[inline(always)]
+    fn look_up<A>(&self, mut tuple: Tuple<A>, then: impl FnOnce(*mut c_void)) -> bool {
         let (bytes, tuple) = (2 * size_of::<A>() as u32 + 4, (&raw mut tuple).cast());
-        // SAFETY: the helpers only read the tuple and the attributes, and the reference is
-        // released. The daemon replaces the placeholder before it loads the program.
+        // SAFETY: the helpers only read the tuple, and the reference is released.
         unsafe {
             let socket = bpf_skc_lookup_tcp(self.0.cast(), tuple, bytes, CURRENT_NETNS, 0);
             if socket.is_null() {
-                return;
+                return false;
             }
-            if (*socket).state == BPF_TCP_LISTEN
-                && let listener = bpf_skc_to_tcp_sock(socket.cast())
-                && !listener.is_null()
-            {
-                let assign = core::mem::transmute::<usize, Assign>(ASSIGN_PLACEHOLDER as usize);
-                assign(self.0, listener.cast(), attributes, size_of::<Attributes>() as u32);
+            let is_listener = (*socket).state == BPF_TCP_LISTEN;
+            if is_listener {
+                then(socket.cast());
             }
             bpf_sk_release(socket.cast());
+            is_listener
         }
     }
 }
@@ -122,6 +131,11 @@ impl Acceptor for Task {
     }
 
     #[inline(always)]
+    fn is_for_listener<F: Family>(&self, ip: &Ip<F>) -> bool {
+        self.with_listener(ip, |_| {})
+    }
+
+    #[inline(always)]
     fn accept<F: Family>(&self, ip: &Ip<F>, offer: Offer, stamps: Stamps) {
         let attributes = Attributes {
             rcv_tsval: stamps.value,
@@ -135,14 +149,16 @@ impl Acceptor for Task {
             tstamp_ok: (stamps.at != 0).into(),
             rest: 0,
         };
-        let ports = (u32::from(ip.source_port) << 16 | u32::from(ip.destination_port)).to_be();
-        let (source, destination) = (F::wide(ip.source), F::wide(ip.destination));
-        if F::IS_IPV6 {
-            self.assign(Tuple { ends: [source, destination], ports }, &attributes);
-        } else {
-            let ends = [unmapped(&source), unmapped(&destination)];
-            self.assign(Tuple { ends, ports }, &attributes);
-        }
+        // SAFETY: the socket is held during the call, which only reads the attributes. The daemon
+        // replaces the placeholder before it loads the program.
+        self.with_listener(ip, |socket| unsafe {
+            let listener = bpf_skc_to_tcp_sock(socket.cast());
+            if !listener.is_null() {
+                let assign = core::mem::transmute::<usize, Assign>(ASSIGN_PLACEHOLDER as usize);
+                let bytes = size_of::<Attributes>() as u32;
+                assign(self.0, listener.cast(), &raw const attributes, bytes);
+            }
+        });
     }
 }
 
@@ -152,6 +168,6 @@ pub fn accept_tc(ctx: TcContext) -> i32 {
     let task = Task(skb.skb());
     // SAFETY: the context is valid as long as the program runs.
     let mark = unsafe { (&raw const (*task.0).tc_index).read_volatile() };
-    accept::accept_tc(&mut skb, mark == u32::from(COOKIE_MARK), &task);
-    TC_ACT_UNSPEC
+    let passes = accept::accept_tc(&mut skb, mark == u32::from(COOKIE_MARK), &task);
+    if passes { TC_ACT_UNSPEC } else { TC_ACT_SHOT }
 }

@@ -214,6 +214,18 @@ impl FlowState {
         self.has(TIME_WAIT) && self.end(Side::Task) == FINISHED && (is_recent || self.awaits_last())
     }
 
+    /// The same flow with its task's socket in `TIME_WAIT`; `None` if it is known to be there, or
+    /// cannot be. That socket lingers after all if the client's FIN came first, but the task had
+    /// sent its own before it got the client's.
+    #[inline(always)]
+    pub(crate) const fn with_crossed_fins(self, now: u8) -> Option<Self> {
+        if self.has(TIME_WAIT) || self.end(Side::Task) != FINISHED || !self.has_ended() {
+            return None;
+        }
+        let task = if self.awaits_last() { self.task } else { now | FINISHED };
+        Some(Self { client: self.client | TIME_WAIT, task })
+    }
+
     /// A quick test that a client's packet changes nothing, unless the flow has moved.
     #[inline(always)]
     #[must_use]

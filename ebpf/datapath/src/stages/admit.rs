@@ -63,6 +63,7 @@ fn open<F: Family, P: Skb, T: Tables>(
     let flow = new_flow(&ip, Kind::Tcp, marks);
     let flow = flow.with_state(flow.state().without(UNCONFIRMED));
 
+    presume_time_wait(&key, tables);
     let found = tables.find_client_port(&key, &flow, true);
     key.client_port = found.port();
     let known = tables.flow(&key).filter(|_| found.is_known()).map(Flow::state);
@@ -96,6 +97,16 @@ fn open<F: Family, P: Skb, T: Tables>(
     tables.count(Reason::FlowNew, add);
     tables.count(Reason::FlowCookie, add);
     None
+}
+
+/// Takes a connection that the client has closed on this port for one whose socket lingers. A SYN
+/// would find out whether it does, but a cookie's connection would hang.
+#[inline(always)]
+fn presume_time_wait<T: Tables>(key: &FlowKey, tables: &T) -> Option<bool> {
+    let now = stamp(tables.now());
+    let ended = tables.flow(key)?;
+    let ended = ended.with_state(ended.state().with_crossed_fins(now)?);
+    Some(tables.remember(key, &ended))
 }
 
 /// Finds an alternate port, because only a SYN would end the `TIME_WAIT` of the task's socket. The

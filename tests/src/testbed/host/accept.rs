@@ -20,6 +20,7 @@ const OFFER: Offer = Offer { mss: 536, scale: 7, has_sack: true };
 struct Task {
     remembered: RefCell<Vec<u64>>,
     accepted: RefCell<Option<Offer>>,
+    has_connection: bool,
 }
 
 impl Acceptor for Task {
@@ -39,6 +40,10 @@ impl Acceptor for Task {
         options.parse();
     }
 
+    fn is_for_listener<F: Family>(&self, _: &Ip<F>) -> bool {
+        !self.has_connection
+    }
+
     fn accept<F: Family>(&self, _: &Ip<F>, offer: Offer, _: Stamps) {
         self.accepted.replace(Some(offer));
     }
@@ -47,10 +52,15 @@ impl Acceptor for Task {
 impl Task {
     /// The options with which the packet has completed a handshake, if it has.
     fn gets(&self, packet: &Packet, is_marked: bool) -> Option<Offer> {
-        let mut buffer = Buffer::new(packet.bytes(), Hook::TaskTc, Context::default());
-        accept_tc(&mut buffer, is_marked, self);
-        assert_eq!(buffer.bytes, packet.bytes());
+        assert!(self.passes(packet, is_marked));
         self.accepted.take()
+    }
+
+    fn passes(&self, packet: &Packet, is_marked: bool) -> bool {
+        let mut buffer = Buffer::new(packet.bytes(), Hook::TaskTc, Context::default());
+        let passes = accept_tc(&mut buffer, is_marked, self);
+        assert_eq!(buffer.bytes, packet.bytes());
+        passes
     }
 }
 
@@ -68,6 +78,15 @@ fn only_a_marked_segment_and_its_retransmissions_complete_a_handshake() {
     assert_eq!(task.gets(&ack(client, 4_000, 1).payload(b"GET"), false), Some(OFFER));
     let others = [ack(client, 4_000, 2), ack(client, 4_001, 1), ack([192, 0, 2, 2], 4_000, 1)];
     assert_eq!(others.map(|it| task.gets(&it, false)), [None; 3]);
+}
+
+#[test]
+fn data_that_may_have_overtaken_its_marked_ack_is_dropped_once() {
+    let data = ack(Ipv4Addr::new(192, 0, 2, 1), 4_000, 1).payload(b"GET");
+    let task = Task::default();
+    assert!(!task.passes(&data, false));
+    assert_eq!(task.gets(&data, false), None);
+    assert_eq!(Task { has_connection: true, ..Task::default() }.gets(&data, false), None);
 }
 
 #[test]

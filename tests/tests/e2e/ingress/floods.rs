@@ -59,7 +59,9 @@ fn check_flood(cluster: &Cluster, large: &str) {
         Ok(())
     });
     let asks = cluster.must(asker.stop());
-    assert_eq!((last_failure(&asks, began), last_lost_syn(&asks, began)), (None, None));
+    let failed = Vec::from_iter(asks.iter().filter(|it| it.outcome.is_err()));
+    let last = (last_failure(&asks, began), last_lost_syn(&asks, began));
+    assert_eq!(last, (None, None), "{failed:?}");
 
     let before = (cookies(), flows());
     cluster.wait("more cookies", 30, || {

@@ -1,7 +1,8 @@
 //! SYN cookies, for a task and for an external backend.
 
 use shoal_datapath::abi::{
-    COOKIE_LEASE, COOKIE_MARK, Cookies, NextHop, SENDS_PROXY_HEADER, Splice,
+    CLOSED, COOKIE_LEASE, COOKIE_MARK, Cookies, FINISHED, NextHop, SENDS_PROXY_HEADER, Splice,
+    TIME_WAIT,
 };
 use shoal_datapath::cookie::cookie_of;
 use shoal_datapath::wire::ip::{Family, Ip, V4, V6};
@@ -113,7 +114,17 @@ fn for_task(tcp: Setup) -> Vec<Case> {
         case.expected = Outcome { external: case.expected.external, ..usual };
         case
     };
+    let after_close = |client_end, task_end| {
+        let (key, flow) = tcp.flow();
+        case("after any close, it gets another port, because the task's socket may linger", &valid)
+            .when(|world| world.flows.extend([(key, Flow { client_end, task_end, ..flow })]))
+    };
+    let now = (NOW >> 3).to_le_bytes()[0] << 2;
+    let mut closed_by_client = after_close(CLOSED, FINISHED);
+    closed_by_client.expected = host::run(&after_close(CLOSED | TIME_WAIT, now | FINISHED));
+    assert_eq!(closed_by_client.expected.flows.len(), 2);
     vec![
+        closed_by_client,
         admitted(case("a valid cookie opens a flow, and is marked for the task", &valid)),
         admitted(
             case("also if an earlier SYN has left a half-open one", &valid)

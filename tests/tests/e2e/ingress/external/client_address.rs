@@ -80,8 +80,9 @@ fn a_server_with_syn_cookies_of_its_own_resets_no_connection_whose_header_is_los
         add rule inet lossy in tcp dport 81 @ih,0,32 0x0d0a0d0a numgen inc mod 2 0 counter drop";
     cluster.must(lab.sh("n3", &format!("echo '{rules}' | nft -f -")));
     for frontend in frontends.iter().cycle().take(20) {
-        let size = format!("curl -fsSgm20 'http://{frontend}/big' | wc -c");
-        assert_eq!(cluster.must(lab.sh(CLIENT, &size)).trim(), "1000000", "{frontend}");
+        let size =
+            format!("curl -fsSgm20 -o /dev/null -w '%{{size_download}}' 'http://{frontend}/big'");
+        assert_eq!(cluster.must(lab.sh(CLIENT, &size)), "1000000", "{frontend}");
     }
     let listed = cluster.must(lab.sh("n3", "nft list table inet lossy"));
     let lost = listed.split_once("packets ").and_then(|(_, it)| it.split(' ').next()?.parse().ok());
