@@ -90,6 +90,11 @@ impl TaskFiles {
             let Some(id) = entry.file_name().into_string().ok().filter(|id| usable_id(id)) else {
                 continue;
             };
+            // The last daemon was killed before it had stored the task, so nothing was started.
+            let _ = fs::remove_file(entry.path().join(TASK).with_added_extension("new"));
+            if fs::remove_dir(entry.path()).is_ok() {
+                continue;
+            }
             let err = format!("the task's files on its node are corrupt: {error}");
             let status =
                 TaskStatus { state: TaskState::Failed.into(), err, ..TaskStatus::default() };
@@ -301,11 +306,21 @@ mod tests {
         files.put_task(&Task { id: "bad".into(), ..Task::default() }).unwrap();
         fs::write(dir.path().join("bad/status.json"), "{").unwrap();
         // As a removal leaves it that was cut short.
-        fs::create_dir(dir.path().join("half")).unwrap();
+        fs::create_dir_all(dir.path().join("half/logs")).unwrap();
         fs::create_dir(dir.path().join("no-task")).unwrap();
         let tasks = files.load().unwrap();
         let states = tasks.iter().map(|(task, status)| (task.id.as_str(), status.state()));
         let (new, failed) = (TaskState::New, TaskState::Failed);
         assert_eq!(states.collect::<Vec<_>>(), [("bad", failed), ("good", new), ("half", failed)]);
+    }
+
+    #[test]
+    fn a_task_whose_first_write_was_interrupted_has_not_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = TaskFiles::open(dir.path().to_owned()).unwrap();
+        ["empty", "unfinished"].iter().for_each(|it| make_private(&dir.path().join(it)).unwrap());
+        fs::write(dir.path().join("unfinished/task.pb.new"), "").unwrap();
+        assert_eq!(files.load().unwrap(), []);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
