@@ -12,6 +12,7 @@
 //! | [`wire`] | packet formats |
 //! | [`lb`] | filters and backend selection |
 //! | [`conntrack`] | flows to local tasks |
+//! | [`policy`] | who may call a task, and what it may call |
 //! | [`nat`] | DNAT and SNAT |
 //! | [`bypass`] | plain TCP between nodes, for bulk flows |
 //! | [`tunnel`] | VXLAN between nodes |
@@ -47,6 +48,7 @@ pub mod ipsec;
 pub mod lb;
 pub mod nat;
 pub mod node;
+pub mod policy;
 mod reason;
 pub mod respond;
 pub mod runs;
@@ -84,7 +86,7 @@ pub use nat::{
     snat_port::{PortProbe, SpareProbe, allocate_port, better_port, find_port, holds_port},
 };
 pub use reason::Reason;
-pub use skb::{NO_ROUTE, Rewritable, Skb};
+pub use skb::{NO_ROUTE, Rewritable, Skb, SocketState};
 pub use tables::Tables;
 pub use verdict::{Action, Verdict};
 pub use wire::{

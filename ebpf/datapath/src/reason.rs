@@ -410,6 +410,21 @@ reasons! {
     TcCookie = 149, "tc_cookie", Sent;
     /// Also counted: a segment whose cookie has opened a flow.
     FlowCookie = 150, "flow_cookie", Extra;
+
+    /// It was delivered to a task whose network policy lets it pass.
+    PolicyPassed = 151, "policy_passed", Sent;
+    /// The task's node rejected it: the service's network policy does not allow the caller.
+    PolicyDenied = 152, "policy_denied", Rejected;
+    /// The task's node dropped it: the network policy does not allow it, and it is neither TCP nor
+    /// UDP, or the node does not know its sender yet.
+    PolicyDropped = 153, "policy_dropped", Dropped;
+    /// The task got a reset in its place: the network policy no longer allows its connection.
+    PolicyReset = 154, "policy_reset", Dropped;
+    /// Also counted: a task's data that was withheld, because its network policy no longer allows
+    /// the connection.
+    PolicyWithheld = 155, "policy_withheld", Extra;
+    /// TC at a task rejected it: the egress rules of its service or of the cluster do not allow it.
+    EgressDenied = 156, "egress_denied", Rejected;
 }
 
 impl Reason {

@@ -10,6 +10,15 @@ use crate::{
 /// No interface's index.
 pub const NO_ROUTE: u32 = u32::MAX;
 
+/// The states of a TCP socket that the programs ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SocketState {
+    /// It accepts connections.
+    Listening,
+    /// It is a connection that neither side has closed.
+    Established,
+}
+
 /// What address translation needs of a packet in TC, whose checksums may not be computed yet.
 pub trait Rewritable: Packet {
     /// Resizes the IP header to that of another family; false when the kernel refuses. The caller
@@ -149,6 +158,11 @@ pub trait Skb: Rewritable {
 
     /// Whether a connection or a listener of the host would receive this TCP segment.
     fn has_tcp_socket<F: Family>(&self) -> bool;
+
+    /// Whether the socket that would receive a TCP segment with these headers is in this state.
+    ///
+    /// * `namespace` - the ID by which the host knows the network namespace to look in.
+    fn has_socket_in<F: Family>(&self, namespace: i32, ip: &Ip<F>, state: SocketState) -> bool;
 }
 
 /// Bytes of the IP packet, or of the longest that it stands for.

@@ -1,6 +1,6 @@
 //! Verdicts: what a program does with a packet.
 
-use crate::abi::{FORWARDER, Stage};
+use crate::abi::{Endpoint, FORWARDER, HAS_POLICY, Stage};
 
 /// What a hook does with a packet.
 ///
@@ -97,9 +97,19 @@ impl Verdict {
         Self::of(Action::Peer, interface)
     }
 
-    /// Delivers a request to the task of an [`Endpoint::ifindex`](crate::abi::Endpoint).
+    /// Delivers a packet to a local task, by way of its policy if it has one.
     #[inline(always)]
-    pub const fn task(interface: u32) -> Self {
+    pub const fn endpoint(endpoint: &Endpoint) -> Self {
+        if endpoint.flags & HAS_POLICY == 0 {
+            Self::task(endpoint.ifindex)
+        } else {
+            Self::stage(Stage::Guard)
+        }
+    }
+
+    /// Delivers a packet to the task of an [`Endpoint::ifindex`], whatever its policy is.
+    #[inline(always)]
+    pub(crate) const fn task(interface: u32) -> Self {
         if interface == FORWARDER { Self::stage(Stage::ToServer) } else { Self::peer(interface) }
     }
 

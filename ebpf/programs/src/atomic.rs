@@ -62,3 +62,15 @@ pub fn zero_after(mut loaded: u64) -> u32 {
     unsafe { asm!("{0} ^= {0}", inout(reg) loaded, options(nomem, nostack)) };
     loaded as u32
 }
+
+/// Adds one to a word that other CPUs may add to at the same time.
+///
+/// # Safety
+/// `word` is an aligned word of a map's value.
+#[inline(always)]
+pub unsafe fn increment(word: *mut u64) {
+    // SAFETY: the instruction touches only this word.
+    unsafe {
+        asm!("lock *(u64 *)(r1 + 0) += r2", in("r1") word, in("r2") 1_u64, options(nostack));
+    }
+}

@@ -106,7 +106,7 @@ pub struct Endpoint {
     /// The first 96 bits of the task's IPv6 address on the network; the other 32 are its IPv4
     /// address. All zero where it has none.
     pub prefix: [u8; 12],
-    /// [`EGRESS`], [`SENDS_PROXY_HEADER`] and [`HAS_ACCESS_LOG`], or zero.
+    /// [`EGRESS`] and the flags that follow it, or zero.
     pub flags: u16,
     /// The upper half of the task's backend number. The layout is fixed, because an upgrade takes
     /// the entries over as they are.
@@ -162,6 +162,10 @@ pub const EGRESS: u16 = 1;
 pub const SENDS_PROXY_HEADER: u16 = 2;
 /// Flag of a forwarder's endpoint: each of its flows has an [`Account`](super::Account).
 pub const HAS_ACCESS_LOG: u16 = 4;
+/// Flag of an endpoint on an overlay network: its [`Guard`](super::Guard) says who may call it.
+pub const HAS_POLICY: u16 = 8;
+/// Flag of an endpoint with [`EGRESS`]: its [`Guard`](super::Guard) says what it may call.
+pub const HAS_EGRESS_RULES: u16 = 16;
 
 /// Key of `PEERS`.
 #[repr(C, align(8))]

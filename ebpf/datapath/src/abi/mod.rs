@@ -19,6 +19,7 @@ mod ipsec;
 mod limits;
 mod names;
 mod own_node;
+mod policy;
 mod rings;
 mod runs;
 mod search;
@@ -28,13 +29,13 @@ mod wire;
 
 pub use self::{
     bypass::*, connections::*, cookies::*, destinations::*, encryption::*, external::*,
-    flow_sets::*, flows::*, frontends::*, ipsec::*, limits::*, names::*, own_node::*, rings::*,
-    runs::*, search::*, sizes::*, stages::*, wire::*,
+    flow_sets::*, flows::*, frontends::*, ipsec::*, limits::*, names::*, own_node::*, policy::*,
+    rings::*, runs::*, search::*, sizes::*, stages::*, wire::*,
 };
 
 /// Grows with every change to this module; kept in [`Config::abi`] so that a daemon recognises the
 /// maps of another release.
-pub const ABI_VERSION: u32 = 62;
+pub const ABI_VERSION: u32 = 63;
 
 const _: () = {
     assert!(size_of::<Frontend>() == 12);
@@ -79,4 +80,7 @@ const _: () = {
     assert!(size_of::<Connections>() == 160);
     assert!(size_of::<FlowRecord>() == 80);
     assert!(size_of::<FlowLogState>() == 8);
+    assert!(size_of::<Guard>() == 24);
+    assert!(size_of::<RuleKey>() == 32);
+    assert!(size_of::<CallKey>() == 32);
 };

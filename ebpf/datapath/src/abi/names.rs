@@ -150,8 +150,22 @@ pub mod maps {
     pub const COOKIES: &str = "COOKIES";
     /// See [`IpsecRules`](crate::abi::IpsecRules).
     pub const IPSEC_POLICIES: &str = "IPSEC_POLICIES";
+    /// See [`Guard`](crate::abi::Guard).
+    pub const GUARDS: &str = "GUARDS";
+    /// See [`RuleKey`](crate::abi::RuleKey).
+    pub const RULES: &str = "RULES";
+    /// See [`Seed`](crate::abi::Seed).
+    pub const POLICY_SEEDS: &str = "POLICY_SEEDS";
+    /// The flows that have passed their policy; see [`clearance`](crate::policy::clearance).
+    pub const CLEARANCES: &str = "CLEARANCES";
+    /// Who has begun each UDP flow; see [`exchanges`](crate::policy::exchanges).
+    pub const EXCHANGES: &str = "EXCHANGES";
+    /// See [`CallKey`](crate::abi::CallKey).
+    pub const CALLS: &str = "CALLS";
+    /// The calls for which that map had no room.
+    pub const OTHER_CALLS: &str = "OTHER_CALLS";
     /// All of them.
-    pub const ALL: [&str; 70] = [
+    pub const ALL: [&str; 77] = [
         FRONTENDS,
         ADDRESSES,
         ADDRESS_LINKS,
@@ -222,6 +236,13 @@ pub mod maps {
         SPLICES,
         COOKIES,
         IPSEC_POLICIES,
+        GUARDS,
+        RULES,
+        POLICY_SEEDS,
+        CLEARANCES,
+        EXCHANGES,
+        CALLS,
+        OTHER_CALLS,
     ];
 }
 

@@ -48,7 +48,7 @@ macro_rules! with_stages {
             Bind: bind, bind_v4, bind_v6;
             /// A packet from an external backend.
             FromServer: from_server, from_server_v4, from_server_v6;
-            /// A forwarder's response, in its client's IP family.
+            /// A forwarder's response, or another packet that a stage sends in a task's name.
             Forwarder: forwarder, forwarder_v4, forwarder_v6;
             /// A request of a spliced connection, from [`Stage::ToServer`] and back to it.
             SpliceUp: splice_up, splice_up_v4, splice_up_v6;
@@ -58,6 +58,12 @@ macro_rules! with_stages {
             Challenge: challenge, challenge_v4, challenge_v6;
             /// A request for a service under a SYN flood, from [`Stage::Begin`] and back to it.
             Admit: admit, admit_v4, admit_v6;
+            /// A packet on an overlay network that is about to reach a task with a policy.
+            Guard: guard, guard_v4, guard_v6;
+            /// Such a task's TCP data without a clearance, on its way to [`Stage::Forwarder`].
+            Review: review, review_v4, review_v6;
+            /// A packet of a task with egress rules, on its way to [`Stage::Egress`].
+            Permit: permit, permit_v4, permit_v6;
         }
     };
 }

@@ -1,6 +1,7 @@
 //! Connection tracking at a task's node.
 
 pub(crate) mod alternate_port;
+pub mod call;
 pub(crate) mod client_port;
 pub mod events;
 pub(crate) mod flow;

@@ -2,6 +2,7 @@
 
 use crate::{
     abi::{Flow, FlowKey},
+    conntrack::call::{Call, Sighting},
     conntrack::client_port::ClientPort,
     conntrack::state::{Events, Segment},
     conntrack::table::Lookup,
@@ -52,6 +53,10 @@ pub trait ConntrackTables: LbTables + TaskTables + Clock {
     /// [`observe`](crate::conntrack::events::observe) in these tables: the kernel has it as a
     /// function of its own.
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events);
+
+    /// [`sight`](crate::policy::calls::sight) in these tables: the kernel has it as a function of
+    /// its own.
+    fn sight(&self, call: Call, sighting: Sighting);
 
     /// [`visit`](crate::lb::affinity::visit) in these tables: the kernel has it as a function of
     /// its own.

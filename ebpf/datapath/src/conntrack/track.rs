@@ -4,7 +4,8 @@ use crate::{
     Reason,
     abi::{Counter, Flow, FlowKey, HANDSHAKE},
     conntrack::ConntrackTables,
-    conntrack::flow::{is_direct, reverse_key},
+    conntrack::call::{Call, Sighting},
+    conntrack::flow::{is_direct, is_udp, reverse_key},
     conntrack::state::{Events, FlowState, Kind, Segment, stamp},
     conntrack::table::Lookup,
     handover::StageTables,
@@ -70,6 +71,8 @@ pub(crate) fn new_flow<F: Family>(ip: &Ip<F>, kind: Kind, segment: Segment) -> F
 pub(crate) fn opened<T: ConntrackTables>(key: &FlowKey, flow: &Flow, tables: &T) {
     if flow.state().has(HANDSHAKE) {
         tables.observe(key, flow, Events::ATTEMPTED);
+    } else if key.protocol >> 8 != 0 && is_udp(key) && !is_direct(key, flow) {
+        tables.sight(Call::of(key), Sighting::Opened);
     }
 }
 
@@ -122,6 +125,18 @@ pub(crate) fn response<F: Family, P: Packet, T: ConntrackTables>(
         }
     }
     Ok(true)
+}
+
+/// Ends a client's connection as if the client had reset it, before a policy refuses its segment.
+/// The refusal is sent in the task's name, and must not count as a failure of the task.
+#[inline(always)]
+pub(crate) fn abandon<T: ConntrackTables>(key: &FlowKey, tables: &T) {
+    let Some(mut flow) = tables.flow(key).copied() else { return };
+    let was_accepted = !flow.state().has(HANDSHAKE);
+    let segment = Segment { flags: RST, node: flow.node, ..Segment::default() };
+    if let Some(events) = tables.advance(key, &mut flow, segment).filter(|_| was_accepted) {
+        report(key, &flow, events, tables);
+    }
 }
 
 /// Counts and logs connection events, if there are any.

@@ -25,6 +25,7 @@ use crate::{
     handover::{Decision, leave_to, reject},
     lb::select::Choice,
     nat::{dnat, snat},
+    policy::egress_stage,
     search::miss::may_have_affinity,
     search::pins::Note,
     skb::longest,
@@ -114,7 +115,7 @@ pub(crate) fn deliver_request<F: Family, P: Skb, T: Tables>(
         if request.caller.is_ingress() {
             tables.count_service(request.service, add);
         }
-        return Ok(request.delivered(packet, endpoint.ifindex));
+        return Ok(request.delivered(packet, endpoint));
     }
     cold_path();
     tables.hand_over(request);
@@ -208,7 +209,10 @@ pub(crate) fn return_response<F: Family, P: Skb, T: Tables>(
         if endpoint.flags & EGRESS == 0 {
             return Err(Reason::TaskNoFlow);
         }
-        return Ok(snat::snat_known(packet, ip, tables).send(packet, config.uplink, tables));
+        return Ok(match snat::snat_known(packet, ip, tables) {
+            snat::Exit::Stage => leave_to(egress_stage(endpoint)),
+            exit => exit.send(packet, config.uplink, tables),
+        });
     }
     if config.node == 0 || config.uplink == 0 {
         return Err(Reason::NotReady);

@@ -11,9 +11,10 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{
-        Caller, Config, CookieCheck, Counter, Endpoint, Flow, NO_PREVIOUS_OWNERS, Peer, Request,
-        Stage,
+        Caller, Config, CookieCheck, Counter, Endpoint, Flow, HAS_POLICY, NO_PREVIOUS_OWNERS, Peer,
+        Request, Stage,
     },
+    conntrack::call::{Call, Sighting},
     conntrack::{former_task, hairpin, track},
     handover::{Decision, conclude, discard, leave_to, weight},
     hooks::fast_path::deliver_request,
@@ -21,13 +22,14 @@ use crate::{
     hooks::sender::{not_ip, sender},
     lb::select::{ring_and_hash, steer},
     nat::dnat,
+    policy::clearance::has_data,
     tunnel::encap::encapsulate,
     wire::bytes::{MacWords, mac_words},
     wire::echo,
     wire::inner_source::InnerSource,
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
+    wire::ip::{Coverage, ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, tcp_flags},
     wire::packet::{ethertype, put_macs},
-    wire::protocol::begins,
+    wire::protocol::{ACK, Protocol, RST, SYN, begins},
 };
 
 /// Decides on a packet from a task on its way to another.
@@ -75,10 +77,14 @@ pub(crate) fn to_peer<F: Family, P: Skb, T: Tables>(
         state => former_task::leads_to_service(packet, ip, vni, state, tables),
     };
     if asks_service {
+        // The response will come from an address that is no virtual IP.
+        if peer.state == Peer::ENDED && has_ports && is_own_datagram(ip) {
+            tables.sight(Call::from_task(ip, vni), Sighting::Sent);
+        }
         let task = Asking { endpoint, is_member };
         return ask(packet, (ip, has_ports), task, peer.ring, tables, config, add);
     }
-    to_task(packet, (ip, has_ports), (vni, [source, destination]), peer, config, tables)
+    to_task(packet, (ip, has_ports), (endpoint, [source, destination]), peer, config, tables)
 }
 
 /// The same for a task's address.
@@ -86,11 +92,12 @@ pub(crate) fn to_peer<F: Family, P: Skb, T: Tables>(
 pub(crate) fn to_task<F: Family, P: Skb, T: Tables>(
     packet: &mut P,
     (ip, has_ports): (&Ip<F>, bool),
-    (vni, [source, destination]): (u32, [F::Bits; 2]),
+    (sender, [source, destination]): (&Endpoint, [F::Bits; 2]),
     peer: Peer,
     config: &Config,
     tables: &T,
 ) -> Decision {
+    let vni = sender.vni;
     if peer.backend == 0 {
         return Err(Reason::TaskPeerEnded);
     }
@@ -101,6 +108,15 @@ pub(crate) fn to_task<F: Family, P: Skb, T: Tables>(
         if ip.source != source {
             return Err(Reason::TaskSpoofed);
         }
+        if tcp_flags(packet, ip) & (SYN | ACK) == SYN | ACK {
+            tables.sight(Call::from_task(ip, vni), Sighting::Accepted);
+        } else if sender.flags & HAS_POLICY != 0
+            && has_data(packet, ip)
+            && tcp_flags(packet, ip) & RST == 0
+            && !tables.is_cleared(Call::from_task(ip, vni))
+        {
+            return Ok(leave_to(Stage::Review));
+        }
         let mut flow = Flow::default();
         if track::response(packet, ip, vni, &mut flow, tables)? {
             let is_translated = F::narrow(&flow.frontend) != source
@@ -108,6 +124,8 @@ pub(crate) fn to_task<F: Family, P: Skb, T: Tables>(
             if is_translated && !dnat::reverse(packet, ip, &flow) {
                 return Err(Reason::TaskRefused);
             }
+        } else if is_own_datagram(ip) {
+            tables.sight(Call::from_task(ip, vni), Sighting::Sent);
         }
     }
     let backend = tables.backend(peer.backend).ok_or(Reason::TaskNoPeer)?;
@@ -123,6 +141,12 @@ pub(crate) fn to_task<F: Family, P: Skb, T: Tables>(
     }
     let macs = [task, mac_words(&NO_PREVIOUS_OWNERS)];
     tunnel(packet, ip, macs, backend.node, vni, tables, config)
+}
+
+/// Whether these are the headers of a UDP datagram, and not of one that an error quotes.
+#[inline(always)]
+fn is_own_datagram<F: Family>(ip: &Ip<F>) -> bool {
+    ip.protocol == Protocol::Udp && ip.coverage != Coverage::Quoted
 }
 
 /// Puts a packet into the tunnel to a node.

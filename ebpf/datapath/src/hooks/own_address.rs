@@ -3,6 +3,7 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{Endpoint, Mark, Stage},
+    conntrack::call::{Call, Sighting},
     conntrack::flow::{is_direct, request_key},
     handover::{Decision, leave_to},
     wire::bytes::{MacWords, mac_words},
@@ -23,7 +24,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
     if !put_macs(packet, [task, mac_words(&endpoint.gateway)]) {
         return Err(refused);
     }
-    let interface = endpoint.ifindex;
+    let verdict = Verdict::endpoint(endpoint);
     let may_clash = match F::protocol(packet) {
         Some(TCP) => {
             let port =
@@ -33,13 +34,14 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
         Some(UDP) => is_port_taken::<F, _, _>(packet, endpoint.vni, tables),
         _ => false,
     };
-    Ok(if may_clash { leave_to(Stage::Direct) } else { (Verdict::task(interface), delivered) })
+    Ok(if may_clash { leave_to(Stage::Direct) } else { (verdict, delivered) })
 }
 
-/// Whether a flow to another address has a datagram's port.
+/// Notes a datagram, and returns whether a flow to another address has its port.
 #[inline(always)]
 fn is_port_taken<F: Family, P: Packet, T: Tables>(packet: &P, vni: u32, tables: &T) -> bool {
     let Ok(ip) = F::parse(packet) else { return false };
     let key = request_key(&ip, vni);
+    tables.sight(Call::of(&key), Sighting::Received);
     tables.flow(&key).is_some_and(|flow| !is_direct(&key, flow))
 }

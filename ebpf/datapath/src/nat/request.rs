@@ -51,13 +51,13 @@ impl Request {
 
     /// The verdict for its packet, once that is translated for a task.
     #[inline(always)]
-    pub(crate) fn delivered<P: Skb>(&self, packet: &mut P, interface: u32) -> (Verdict, Reason) {
+    pub(crate) fn delivered<P: Skb>(&self, packet: &mut P, task: &Endpoint) -> (Verdict, Reason) {
         if self.caller == Caller::Mesh {
             // The frame was addressed to the task, not to the VXLAN device.
             packet.claim();
         }
         let reason = self.reason(Reason::TcDelivered, Reason::MeshDelivered, Reason::TaskDelivered);
-        (Verdict::task(interface), reason)
+        (Verdict::endpoint(task), reason)
     }
 
     /// Its flow's key, but for the task's address.

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// First port that Linux gives a client by itself.
-const CLIENT_PORT_MIN: u16 = 32_768;
+pub(crate) const CLIENT_PORT_MIN: u16 = 32_768;
 
 /// Where code runs that hooks and stages share. A constant in each program, so that a hook has
 /// neither the code nor the stack frames of what it leaves to a stage.

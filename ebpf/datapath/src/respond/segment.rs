@@ -110,7 +110,38 @@ pub(crate) fn reply<F: Family, P: Skb, const BYTES: usize>(
     reply_with(packet, ip, (header, Shape { window: WINDOW, options: 0 }), data)
 }
 
-/// The same with a window and options.
+/// Replaces a segment by one without data to the same receiver; false when the kernel refuses.
+#[inline(always)]
+pub(crate) fn replace<F: Family, P: Skb>(packet: &mut P, ip: &Ip<F>, header: Header) -> bool {
+    reply(packet, &ip.reversed(), header, &NO_DATA) && F::swap_addresses(packet)
+}
+
+/// Turns a segment into a reset to its sender, but for the MACs; false when the kernel refuses.
+#[inline(always)]
+pub(crate) fn reset_sender<F: Family, P: Skb>(packet: &mut P, ip: &Ip<F>, header: Header) -> bool {
+    reply(packet, ip, header, &NO_DATA)
+        || overwrite(packet, &ip.reversed(), header) && F::swap_addresses(packet)
+}
+
+/// Gives a segment the ports of `ip` and another header, and keeps its options and data.
+///
+/// The kernel cannot shorten a packet that is still marked as encapsulated. A veth and some NICs
+/// leave that mark on what this node has decapsulated itself. TCP ignores the data of a reset.
+#[inline(always)]
+pub(crate) fn overwrite<F: Family, P: Skb>(packet: &mut P, ip: &Ip<F>, header: Header) -> bool {
+    let Some(bytes) = packet.bytes_mut::<{ tcp::LEN }>(F::TRANSPORT) else { return false };
+    let sum = |it: Header| u64::from(it.sequence) + u64::from(it.acknowledged);
+    let sum = |it: Header| checksum::wrap(sum(it) + u64::from(it.flags));
+    let old = sum(header_of(bytes));
+    // Both orders of the ports have the same sum.
+    put(bytes, 0, both_ports(ip.source_port, ip.destination_port).to_be_bytes());
+    put(bytes, tcp::SEQUENCE, header.sequence.to_be_bytes());
+    put(bytes, tcp::ACKNOWLEDGED, header.acknowledged.to_be_bytes());
+    put(bytes, tcp::FLAGS, [header.flags]);
+    packet.replace_port_sum::<F>(Protocol::Tcp, old, sum(header))
+}
+
+/// A [`reply`] with a window and options.
 #[inline(always)]
 pub(crate) fn reply_with<F: Family, P: Skb, const BYTES: usize>(
     packet: &mut P,

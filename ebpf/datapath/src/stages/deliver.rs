@@ -84,7 +84,7 @@ pub(crate) fn deliver<F: Family, P: Skb, T: Tables>(
     if !dnat::to_task(packet, ip, &key, (task, endpoint)) {
         return Err(request.refused());
     }
-    Ok(request.delivered(packet, endpoint.ifindex))
+    Ok(request.delivered(packet, endpoint))
 }
 
 /// Opens a flow whose task is its own client.

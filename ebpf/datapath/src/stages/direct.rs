@@ -29,14 +29,14 @@ pub fn run<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Verdict 
         tables.count(of_hook(Reason::MeshNoEndpoint, Reason::TaskNoEndpoint), add);
         return Verdict::DROP;
     };
-    let interface = endpoint.ifindex;
+    let verdict = Verdict::endpoint(endpoint);
     let tracked = track::<F, _, _>(packet, endpoint, tables, add);
     if let Err(reason) = tracked {
         tables.count(reason, add);
         return Verdict::DROP;
     }
     let reason = of_hook(Reason::MeshDelivered, Reason::TaskDelivered);
-    conclude((Verdict::task(interface), reason), tables, add)
+    conclude((verdict, reason), tables, add)
 }
 
 /// Remembers a flow that begins, and gives a packet the port that the task knows its flow by.

@@ -1,5 +1,6 @@
 //! The stage that is to a [forwarder](crate::external) what `task_tc` and `overlay_tc` are to other
-//! tasks: it returns a response to its client.
+//! tasks: it returns a response to its client. The stages of a [policy](crate::policy) send their
+//! packets through it too, in the name of any task.
 
 use crate::{
     Reason, Skb, Tables, Verdict,
@@ -39,5 +40,5 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     if packet.interface() == LOOPBACK && !packet.set_tunnel(0, &config.address, &config.address) {
         return Err(Reason::TaskRefused);
     }
-    to_task(packet, (&ip, true), (vni, [ip.source, ip.destination]), client, config, tables)
+    to_task(packet, (&ip, true), (endpoint, [ip.source, ip.destination]), client, config, tables)
 }

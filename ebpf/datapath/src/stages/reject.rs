@@ -8,10 +8,11 @@
 use crate::{
     Reason, Skb, Tables, Verdict,
     abi::{Client, ICMP_ERRORS, Rejection, Stage},
+    conntrack::{flow::request_key, track},
     handover::weight,
     lb::rate_limit::Admission,
     respond::icmp_error::{self, Error},
-    respond::segment::{self, Header, NO_DATA},
+    respond::segment::{self, Header},
     respond::tcp_reset,
     tunnel::exit::to_client,
     wire::ip::{Family, Ip},
@@ -52,6 +53,10 @@ fn respond<F: Family, P: Skb, T: Tables>(
             {
                 tcp_reset::log(&ip, ip.destination_port, tables);
             }
+            if reason == Reason::PolicyDenied {
+                let task = tables.endpoint(macs_in_words(packet)?[0])?;
+                track::abandon(&request_key(&ip, task.vni), tables);
+            }
             // An address may be missing from the tables for a moment: open connections wait.
             let is_final = matches!(
                 reason,
@@ -63,6 +68,8 @@ fn respond<F: Family, P: Skb, T: Tables>(
                     | Reason::ExternalAbortedResponse
                     | Reason::TcNotPublished
                     | Reason::TcNoTask
+                    | Reason::PolicyDenied
+                    | Reason::EgressDenied
             );
             reset(packet, &ip, is_final)
         }
@@ -90,11 +97,12 @@ fn respond<F: Family, P: Skb, T: Tables>(
     put_macs(packet, [task, gateway]).then_some(verdict)
 }
 
+/// Whether the packet was translated for a task, so that the response must leave as that task's.
 #[inline(always)]
 const fn is_by_forwarder(reason: Reason) -> bool {
     use Reason::{
         ExternalAborted, ExternalForbidden, ExternalNoPort, ExternalNoRoute, ExternalTooBig,
-        SpliceLost,
+        PolicyDenied, SpliceLost,
     };
     matches!(
         reason,
@@ -104,6 +112,7 @@ const fn is_by_forwarder(reason: Reason) -> bool {
             | ExternalForbidden
             | ExternalAborted
             | SpliceLost
+            | PolicyDenied
     )
 }
 
@@ -131,5 +140,5 @@ fn reset<F: Family, P: Skb>(packet: &mut P, ip: &Ip<F>, is_final: bool) -> bool 
         // A SYN-ACK is for a client that this node may hear of in a moment.
         _ => return false,
     };
-    segment::reply(packet, ip, header, &NO_DATA)
+    segment::reset_sender(packet, ip, header)
 }

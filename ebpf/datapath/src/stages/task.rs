@@ -2,11 +2,12 @@
 
 use crate::{
     Reason, Skb, Tables, Verdict,
-    abi::{EGRESS, Stage},
+    abi::EGRESS,
     handover::{Decision, conclude, leave_to, or_drop, weight},
     hooks::fast_path::return_response,
     hooks::sender::sender,
     nat::headers::read_irregular,
+    policy::egress_stage,
     wire::ip::{Coverage, Family, ParseError},
 };
 
@@ -22,7 +23,9 @@ fn decide<F: Family, P: Skb, T: Tables>(packet: &mut P, tables: &T) -> Decision 
     let (endpoint, [source, _]) = sender::<F, _, _>(packet, tables)?;
     let (ip, error) = read_irregular::<F, _, _>(packet, 0, tables);
     match error {
-        Some(ParseError::Foreign) if endpoint.flags & EGRESS != 0 => Ok(leave_to(Stage::Egress)),
+        Some(ParseError::Foreign) if endpoint.flags & EGRESS != 0 => {
+            Ok(leave_to(egress_stage(endpoint)))
+        }
         Some(_) => Err(Reason::TaskMalformed),
         // An error about another's flow.
         None if ip.source != source => Err(Reason::TaskSpoofed),

@@ -11,6 +11,7 @@ use core::hint::cold_path;
 use shoal_datapath::{
     ClientPort,
     abi::{Flow, FlowKey},
+    conntrack::call::{Call, Sighting},
     conntrack::{
         ConntrackTables,
         state::{Events, Segment},
@@ -124,6 +125,11 @@ impl ConntrackTables for Maps {
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {
         // SAFETY: they are references.
         unsafe { global_functions::observe(key, flow, events.0) };
+    }
+
+    #[inline(always)]
+    fn sight(&self, call: Call, sighting: Sighting) {
+        super::policy::sight_call(call.task.0, call.ends, sighting as u32);
     }
 
     #[inline(always)]

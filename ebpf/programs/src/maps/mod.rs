@@ -14,6 +14,7 @@ mod flows;
 mod global_functions;
 mod inner;
 mod lb;
+mod policy;
 mod runs;
 mod screening;
 mod search;

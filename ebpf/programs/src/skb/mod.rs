@@ -15,7 +15,8 @@ use aya_ebpf::{
     bindings::{
         BPF_F_ADJ_ROOM_DECAP_L3_IPV4, BPF_F_ADJ_ROOM_DECAP_L3_IPV6, BPF_F_ADJ_ROOM_ENCAP_L2_ETH,
         BPF_F_ADJ_ROOM_ENCAP_L3_IPV4, BPF_F_ADJ_ROOM_ENCAP_L3_IPV6, BPF_F_ADJ_ROOM_ENCAP_L4_UDP,
-        BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_INGRESS, TC_ACT_SHOT, TC_ACT_UNSPEC,
+        BPF_F_ADJ_ROOM_FIXED_GSO, BPF_F_INGRESS, BPF_TCP_ESTABLISHED, BPF_TCP_LISTEN, TC_ACT_SHOT,
+        TC_ACT_UNSPEC,
         bpf_func_id::{BPF_FUNC_skb_adjust_room, BPF_FUNC_skb_change_tail},
     },
     helpers::{
@@ -25,21 +26,21 @@ use aya_ebpf::{
     programs::TcContext,
 };
 use shoal_datapath::{
-    Action, NO_ROUTE, Rewritable as _, RouteQuery, Skb as _, Tunnel, Verdict,
+    Action, NO_ROUTE, Rewritable as _, RouteQuery, Skb as _, SocketState, Tunnel, Verdict,
     abi::{Address, Config, OVERHEAD},
     tunnel::outer::overhead,
-    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, V4, V6, mapped, unmapped},
+    wire::ip::{ETHERTYPE_IPV4, ETHERTYPE_IPV6, Family, Ip, V4, V6, mapped, unmapped},
     wire::{layout::eth, packet::ethertype},
 };
 
 pub use self::test_bed::TEST;
-use self::{control_block::note, route_lookup::ask_routes};
+use self::{control_block::note, route_lookup::ask_routes, socket_lookup::Tuple};
 pub use crate::socket_buffer::Skb;
 use crate::{
     notes,
     opaque::is_zero,
     routes,
-    routes::{route_to, route_to_node},
+    routes::{route_to, route_to_node, words},
 };
 
 /// Bytes of a TCP header without options.
@@ -404,6 +405,22 @@ impl shoal_datapath::Skb for Skb {
         match F::IS_IPV6 {
             true => self.finds_socket::<36>(V6::TRANSPORT - 32),
             false => self.finds_socket::<12>(V4::TRANSPORT - 8),
+        }
+    }
+
+    #[inline(always)]
+    fn has_socket_in<F: Family>(&self, namespace: i32, ip: &Ip<F>, state: SocketState) -> bool {
+        let ports = (u32::from(ip.source_port) << 16 | u32::from(ip.destination_port)).to_be();
+        let ends = [F::wide(ip.source), F::wide(ip.destination)];
+        let found = if F::IS_IPV6 {
+            self.socket_state(namespace, Tuple { ends: [words(&ends[0]), words(&ends[1])], ports })
+        } else {
+            let ends = [unmapped(&ends[0]), unmapped(&ends[1])].map(u32::from_ne_bytes);
+            self.socket_state(namespace, Tuple { ends, ports })
+        };
+        match state {
+            SocketState::Listening => found == BPF_TCP_LISTEN,
+            SocketState::Established => found == BPF_TCP_ESTABLISHED,
         }
     }
 }
