@@ -791,6 +791,27 @@ pub struct ServiceSpec {
     pub autoscale: ::core::option::Option<Autoscale>,
     #[prost(message, optional, tag = "12")]
     pub balancing: ::core::option::Option<Balancing>,
+    #[prost(message, optional, tag = "13")]
+    pub policy: ::core::option::Option<NetworkPolicy>,
+}
+/// Who may call a service on its overlay networks, and what its tasks may call outside the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NetworkPolicy {
+    /// Rules such as `api:5432`, or only `none`. Empty means that everybody may call.
+    #[prost(string, repeated, tag = "1")]
+    pub allow: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Ordered rules such as `deny 10.0.0.0/8:22`, or only `none`. Empty means no restriction.
+    #[prost(string, repeated, tag = "2")]
+    pub egress: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What these rules do not allow is counted, and passes.
+    #[prost(bool, tag = "3")]
+    pub logs_only: bool,
+}
+/// The egress rules of all tasks, as in `NetworkPolicy`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EgressRules {
+    #[prost(string, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct ScaleTarget {
@@ -927,6 +948,9 @@ pub struct ClusterSpec {
     /// A drained node passes health checks.
     #[prost(bool, optional, tag = "13")]
     pub healthy_when_drained: ::core::option::Option<bool>,
+    /// An update that leaves it unset keeps it.
+    #[prost(message, optional, tag = "14")]
+    pub egress: ::core::option::Option<EgressRules>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NetworkSpec {
@@ -1812,6 +1836,12 @@ pub struct KernelReport {
     /// Other hosts can reach published ports at an IPv6 address of the node.
     #[prost(bool, tag = "16")]
     pub serves_ipv6: bool,
+    /// The host's rules in the iptables chain DOCKER-USER, in their order and as `iptables-save` prints
+    /// them. They do not apply to tasks.
+    /// IPv6 lines begin with `-6`, `-N` declares a chain that a rule jumps to, and `COMMIT` separates
+    /// tables.
+    #[prost(string, repeated, tag = "17")]
+    pub docker_user_rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// How a node's data plane is set up.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3135,6 +3165,91 @@ pub struct NodeSample {
     pub drops: ::prost::alloc::vec::Vec<DropSample>,
     #[prost(message, optional, tag = "4")]
     pub host: ::core::option::Option<HostSample>,
+    #[prost(message, optional, tag = "5")]
+    pub calls: ::core::option::Option<CallReport>,
+}
+/// What a node has counted of the calls to and from its tasks. It saves this on its disk.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallReport {
+    /// These are all of its records. Otherwise they are those that have changed.
+    #[prost(bool, tag = "1")]
+    pub is_complete: bool,
+    #[prost(message, repeated, tag = "2")]
+    pub records: ::prost::alloc::vec::Vec<CallRecord>,
+    /// By the name of a service, since when the node has counted its calls. It is set in a complete
+    /// report.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub since_ns: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+}
+/// The calls between a service and a peer on one port.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallRecord {
+    /// Its name. Empty for the egress of containers outside any service.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(enumeration = "PeerKind", tag = "2")]
+    pub kind: i32,
+    /// A name or an IP address. Empty for the sum of peers that have no record of their own.
+    #[prost(string, tag = "3")]
+    pub peer: ::prost::alloc::string::String,
+    /// The IP protocol number. 0 for the sum of ports that have no record of their own.
+    #[prost(uint32, tag = "4")]
+    pub protocol: u32,
+    #[prost(uint32, tag = "5")]
+    pub port: u32,
+    /// TCP connections and UDP flows.
+    #[prost(uint64, tag = "6")]
+    pub accepted: u64,
+    /// The packets that were refused, and those that would have been without log-only mode.
+    #[prost(uint64, tag = "7")]
+    pub denied: u64,
+    #[prost(uint64, tag = "8")]
+    pub logged: u64,
+    /// When a count has last grown.
+    #[prost(uint64, tag = "9")]
+    pub last_ns: u64,
+    /// The recent growth per second of `accepted`, and of the two others together. The leader sets them.
+    #[prost(double, tag = "10")]
+    pub rate: f64,
+    #[prost(double, tag = "11")]
+    pub denial_rate: f64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallsRequest {
+    /// Only the calls to and from the services of these names. Empty means all.
+    #[prost(string, repeated, tag = "1")]
+    pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The most records to return, the busiest first. 0 means the leader's limit.
+    #[prost(uint32, tag = "2")]
+    pub limit: u32,
+    /// A node whose last report is older than this time of the leader's clock is late.
+    #[prost(uint64, tag = "3")]
+    pub reported_after_ns: u64,
+}
+/// The sums of the nodes' records.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<CallRecord>,
+    /// The number of records before the limit.
+    #[prost(uint32, tag = "2")]
+    pub matching: u32,
+    /// By the name of each wanted service, since when any node has counted its calls.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub since_ns: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// The names of the first nodes that have a task of a wanted service, and are late or have reported
+    /// more than the leader keeps.
+    #[prost(string, repeated, tag = "4")]
+    pub late_nodes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One of the late nodes is ready, so its report is about to come.
+    #[prost(bool, tag = "5")]
+    pub is_pending: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskSample {
@@ -3187,6 +3302,9 @@ pub struct ReportUsageResponse {
         ::prost::alloc::string::String,
         u32,
     >,
+    /// The leader lacks the node's earlier records of calls, so the next report must be complete.
+    #[prost(bool, tag = "3")]
+    pub lacks_calls: bool,
 }
 /// What the leader steers new connections by. A node sends it twice a second, and only while it has
 /// a part in a service that is balanced by connections or is under a SYN flood.
@@ -3264,6 +3382,9 @@ pub struct OverviewRequest {
     /// Points of history to list with each service.
     #[prost(uint32, tag = "7")]
     pub points_per_service: u32,
+    /// Unset means that they are not wanted. The two ids above do not restrict them.
+    #[prost(message, optional, tag = "8")]
+    pub calls: ::core::option::Option<CallsRequest>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OverviewResponse {
@@ -3293,6 +3414,9 @@ pub struct OverviewResponse {
     /// The sums over all nodes.
     #[prost(message, repeated, tag = "11")]
     pub drops: ::prost::alloc::vec::Vec<DropSample>,
+    /// Unset unless it was requested, and from a leader of release 0.3.0.
+    #[prost(message, optional, tag = "12")]
+    pub calls: ::core::option::Option<CallsResponse>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClusterCounts {
@@ -3612,6 +3736,44 @@ pub struct AccessRecord {
     /// `idle` or `aborted`.
     #[prost(string, tag = "7")]
     pub end: ::prost::alloc::string::String,
+}
+/// The other end of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PeerKind {
+    /// A service has called the record's service on an overlay network.
+    Service = 0,
+    /// A container outside any service has.
+    Container = 1,
+    /// An address has whose task was gone before the node could name it.
+    Unknown = 2,
+    /// The record's service has called an address outside the overlay networks. Such calls are counted
+    /// only if egress rules do not allow them.
+    External = 3,
+}
+impl PeerKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Service => "PEER_KIND_SERVICE",
+            Self::Container => "PEER_KIND_CONTAINER",
+            Self::Unknown => "PEER_KIND_UNKNOWN",
+            Self::External => "PEER_KIND_EXTERNAL",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PEER_KIND_SERVICE" => Some(Self::Service),
+            "PEER_KIND_CONTAINER" => Some(Self::Container),
+            "PEER_KIND_UNKNOWN" => Some(Self::Unknown),
+            "PEER_KIND_EXTERNAL" => Some(Self::External),
+            _ => None,
+        }
+    }
 }
 /// Names sort in ascending order, figures in descending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -7614,7 +7776,7 @@ pub struct AssignmentChange {
     pub remove: bool,
     #[prost(
         oneof = "assignment_change::Item",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub item: ::core::option::Option<assignment_change::Item>,
 }
@@ -7648,7 +7810,38 @@ pub mod assignment_change {
         /// It has no key.
         #[prost(message, tag = "12")]
         Encryption(super::Encryption),
+        #[prost(message, tag = "13")]
+        Policy(super::RoutePolicy),
     }
+}
+/// The network policy of a service that has one, or the cluster's egress rules. Key: number.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RoutePolicy {
+    /// The service's. The cluster has a number above those of all services.
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    /// Empty for the cluster.
+    #[prost(string, tag = "2")]
+    pub service_id: ::prost::alloc::string::String,
+    /// Only `callers` may call the service.
+    #[prost(bool, tag = "3")]
+    pub is_closed: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub callers: ::prost::alloc::vec::Vec<RouteCaller>,
+    /// As in `NetworkPolicy`.
+    #[prost(string, repeated, tag = "5")]
+    pub egress: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, tag = "6")]
+    pub logs_only: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteCaller {
+    /// The full name of a service, or `STACK/*`. Empty means every task and container.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// As in a rule, such as `53/udp`. Empty means all ports and protocols.
+    #[prost(string, tag = "2")]
+    pub ports: ::prost::alloc::string::String,
 }
 /// A node as the data plane sees it. Key: number.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7891,6 +8084,9 @@ pub struct BackendNames {
     /// The stack that the task belongs to, or empty.
     #[prost(string, tag = "4")]
     pub stack: ::prost::alloc::string::String,
+    /// It is a container outside any service. Its node has chosen its names, so no rule matches them.
+    #[prost(bool, tag = "5")]
+    pub is_container: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatRequest {
@@ -7967,6 +8163,9 @@ pub struct HeartbeatResponse {
     /// Each is repeated until the node reports its stamp.
     #[prost(message, repeated, tag = "2")]
     pub stamp_orders: ::prost::alloc::vec::Vec<StampOrder>,
+    /// While somebody watches the cluster, the time between two samples that the leader wants. Else 0.
+    #[prost(uint64, tag = "3")]
+    pub sample_period_ns: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateTaskStatusRequest {

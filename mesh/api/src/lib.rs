@@ -50,7 +50,9 @@ pub use networking::network::{
     BRIDGE, HOST_GATEWAY, MTU_OPTION, Predefined, VNI_MAX, VNI_MIN, ipv4_of, ipv6_of,
 };
 pub use networking::network_members::Everybody;
-pub use networking::{access, address, bypass, deny_list, encryption, names, syn_flood, xdp};
+pub use networking::{
+    access, address, bypass, deny_list, encryption, names, policy, syn_flood, xdp,
+};
 pub use objects::DATA_PATH_PORT;
 pub use shared::Shared;
 pub use spec::ports::single_ports;

@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use shoal_api::features::{Feature, LEVEL, OLDEST_LEVEL};
 use shoal_api::write::Write;
 use shoal_api::{
-    JoinRequest, Node, NodeDescription, NodeProgress, NodeRole, Service, ServiceSpec, labels,
+    ClusterSpec, JoinRequest, Node, NodeDescription, NodeProgress, NodeRole, Service, ServiceSpec,
+    labels, policy,
 };
 
 use crate::log::LogLine;
@@ -38,6 +39,10 @@ pub fn check_features(
             }
         }
         Write::UpdateSlot(_) => vec![Feature::SLOT_ACTIONS],
+        Write::UpdateCluster(write) => {
+            let spec = write.request.as_ref().and_then(|it| it.spec.as_ref());
+            Vec::from_iter(used_by_cluster(spec).filter(|_| cluster_feature(store).is_none()))
+        }
         _ => Vec::new(),
     };
     check(store, &features, counts)
@@ -121,7 +126,16 @@ fn skew(store: &Store, node: &Node) -> Option<String> {
 /// Returns the names of the options in use that a node of this level would ignore.
 fn unknown_at(store: &Store, level: u32) -> BTreeSet<&'static str> {
     let specs = store.services().filter(|it| !it.pending_delete).filter_map(|it| it.spec.as_ref());
-    specs.flat_map(Feature::used_by).filter(|it| it.level > level).map(|it| it.name).collect()
+    let used = specs.flat_map(Feature::used_by).chain(cluster_feature(store));
+    used.filter(|it| it.level > level).map(|it| it.name).collect()
+}
+
+fn cluster_feature(store: &Store) -> Option<Feature> {
+    used_by_cluster(store.cluster()?.spec.as_ref())
+}
+
+fn used_by_cluster(spec: Option<&ClusterSpec>) -> Option<Feature> {
+    policy::restricts(spec?.egress()).then_some(Feature::CLUSTER_EGRESS)
 }
 
 fn added_by_rollback(service: &Service) -> Vec<Feature> {

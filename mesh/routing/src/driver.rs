@@ -11,7 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 pub use shoal_api::external::Server;
 pub use shoal_api::{DataplaneStatus, FloatingReport, KernelReport, NicHook, NicReport, TcHook};
-use shoal_datapath::abi::Mac;
+use shoal_datapath::abi::{CallKey, Mac};
 pub use shoal_datapath::abi::{NAME_SERVER, NAME_SERVER_BEHIND_ENGINE, NAME_SERVER_PORT};
 pub use shoal_datapath::respond::{probe, staleness};
 pub use shoal_datapath::trace::{Event, Filter};
@@ -21,6 +21,7 @@ use crate::bypass::BypassStatus;
 use crate::encryption::Wireguard;
 use crate::meter::Meter;
 use crate::plan::Plan;
+use crate::policy::Guards;
 
 /// A task's address where an interface leads to external networks alone: made for hosts behind a
 /// translator, and never on the wire (RFC 7335).
@@ -204,6 +205,24 @@ pub trait DataplaneDriver: Send + 'static {
     /// Makes the kernel equal to `plan`, in the order of [`diff`](crate::diff::diff), and starting
     /// from what the kernel really holds. Returns the number of writes.
     async fn apply(&mut self, plan: &Plan) -> Result<usize, DriverError>;
+
+    /// Makes the kernel hold these access lists. An interface that is attached later has its lists
+    /// before its first packet, even if this call has failed.
+    ///
+    /// # Errors
+    /// A table could not be written.
+    fn guard(&mut self, guards: &Guards) -> Result<(), DriverError> {
+        let _ = guards;
+        Ok(())
+    }
+
+    /// Takes the counts of calls since the last time.
+    ///
+    /// # Errors
+    /// A table could not be read.
+    fn take_calls(&mut self) -> Result<Vec<(CallKey, u64)>, DriverError> {
+        Ok(Vec::new())
+    }
 
     /// Returns what the kernel really holds, from this process or an earlier one. The first plan
     /// continues from there.

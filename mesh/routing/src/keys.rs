@@ -24,6 +24,18 @@ pub fn frontend_key(protocol: Protocol, port: u16) -> u32 {
     index << 16 | u32::from(port)
 }
 
+/// A MAC for a task that no manager gave one: of local use, beside those that managers give, which
+/// begin with 02 and 06.
+#[must_use]
+pub fn own_mac(task_id: &str) -> Mac {
+    // FNV-1a: the same in every release, since a restarted daemon must find the interface right.
+    let hash = task_id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+    });
+    let [a, b, c, d, e, ..] = hash.to_be_bytes();
+    [0x0a, a, b, c, d, e]
+}
+
 /// An address as the tables hold it: IPv4 as `::ffff:a.b.c.d`.
 #[must_use]
 pub fn address_bytes(address: IpAddr) -> Address {

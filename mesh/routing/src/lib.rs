@@ -20,6 +20,7 @@ pub mod meter;
 pub mod names;
 pub mod outlier;
 pub mod plan;
+pub mod policy;
 pub mod proc_net;
 pub mod ring;
 pub mod segment;

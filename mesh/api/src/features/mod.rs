@@ -55,6 +55,9 @@ impl Feature {
     /// Cookies during a SYN flood.
     pub const SYN_COOKIES: Self = Self { name: "SYN cookies", level: 6, needs_workers: true };
 
+    /// Egress rules for all tasks. A service's rules need the same level.
+    pub const CLUSTER_EGRESS: Self = Self { name: "--egress", level: 6, needs_workers: true };
+
     const fn for_managers(name: &'static str, level: u32) -> Self {
         Self { name, level, needs_workers: false }
     }

@@ -53,7 +53,9 @@ impl ManagerLevel for VolumeLocation {
 
 impl ManagerLevel for Cluster {
     fn manager_level(&self) -> u32 {
+        let has_egress = self.spec.as_ref().is_some_and(|it| crate::policy::restricts(it.egress()));
         level_if(!self.recovery_pem.is_empty(), Feature::RECOVERY)
+            .max(level_if(has_egress, Feature::CLUSTER_EGRESS))
     }
 }
 

@@ -10,5 +10,6 @@ pub mod encryption;
 pub mod names;
 pub(crate) mod network;
 pub(crate) mod network_members;
+pub mod policy;
 pub mod syn_flood;
 pub mod xdp;

@@ -4,7 +4,7 @@ use crate::duration::{nanos, nanos_or_never};
 use crate::validate::{allowed_networks, client_network};
 use crate::{
     Affinity, ServiceSpec, Words as _, access_log, autoscale, balancing, deny_list, escape,
-    external, rate, readiness, schedule, writers,
+    external, policy, rate, readiness, schedule, writers,
 };
 
 /// Reads or writes a part of the spec. Some parts must be absent when they are empty.
@@ -23,6 +23,9 @@ macro_rules! part {
     };
     ($spec:ident.balancing.$field:ident = $to:ident) => {
         $spec.edit_balancing(|it| it.$field = $to)
+    };
+    ($spec:ident.policy.$field:ident = $to:ident) => {
+        $spec.edit_policy(|it| it.$field = $to)
     };
     ($spec:ident.placement.reschedule_after_ns = $to:ident) => {
         $spec.set_reschedule_after_ns($to)
@@ -52,6 +55,9 @@ options! {
     "--deny-from", 5, endpoint.deny_from, denied;
     "--limit-rate", 5, endpoint.rate_limit, rate::parse;
     "--limit-client-rate", 5, endpoint.client_rate_limit, rate::parse;
+    "--allow", 6, policy.allow, policy::allow_list;
+    "--egress", 6, policy.egress, policy::egress_list;
+    "--policy-mode", 6, policy.logs_only, policy::is_log_only;
     "--prefer", 5, balancing.prefer, balancing::prefer;
     "--slow-start", 5, balancing.slow_start_ns, balancing::slow_start;
     "--canary", 5, balancing.canary, balancing::canary;

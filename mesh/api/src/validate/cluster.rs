@@ -44,6 +44,7 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result<(), Invalid> {
         return Err(Invalid::ClusterName);
     }
     size("cluster", spec.encoded_len())?;
+    crate::policy::egress_rules(spec.egress())?;
     if spec.dispatcher_heartbeat_ns == Some(0) {
         return Err(Invalid::Heartbeat);
     }

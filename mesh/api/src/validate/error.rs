@@ -72,6 +72,9 @@ pub enum Invalid {
     /// The load-balancing policy is refused.
     #[error(transparent)]
     Balancing(#[from] crate::balancing::InvalidBalancing),
+    /// A network policy, or the cluster's egress rules, are refused.
+    #[error(transparent)]
+    Policy(#[from] crate::policy::InvalidPolicy),
     /// A floating IP is refused.
     #[error(transparent)]
     Address(#[from] crate::address::InvalidAddress),

@@ -84,6 +84,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Result<(), Invalid> {
     crate::autoscale::check(spec)?;
     crate::balancing::check(spec)?;
     crate::readiness::check(spec)?;
+    crate::policy::check(spec)?;
     spec.update.as_ref().map_or(Ok(()), task::update)?;
     spec.rollback.as_ref().map_or(Ok(()), task::update)?;
     Ok(spec.endpoint.as_ref().map_or(Ok(()), endpoint::check)?)

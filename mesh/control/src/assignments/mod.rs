@@ -15,6 +15,7 @@ mod drains;
 mod files;
 mod messages;
 mod outages;
+mod policies;
 mod routes;
 mod slow_start;
 mod table;
@@ -299,6 +300,7 @@ impl AssignmentSets {
             }
         }
         self.routes.dnsrr_names();
+        self.routes.policies.follow(store, &news.services);
     }
 
     /// Follows a change of a task, and notes what its node must be told.

@@ -24,6 +24,7 @@ use crate::traffic::Steering;
 use super::dnsrr::DnsrrNames;
 use super::messages::Changes;
 use super::outages::Outages;
+use super::policies::Policies;
 use super::slow_start::SlowStarts;
 use super::table::RouteTable;
 
@@ -38,6 +39,7 @@ pub(super) struct Routes {
     addresses: RouteTable<RouteAddresses>,
     deny_lists: RouteTable<DenyList>,
     encryption: RouteTable<Encryption>,
+    pub(super) policies: Policies,
     /// VNI of each overlay network.
     known_networks: BTreeMap<Id, u32>,
     /// The parts of nodes and services that the routes of their tasks depend on.
@@ -62,9 +64,9 @@ pub(super) struct Routes {
 struct NodeView(u32, bool, bool);
 
 /// Number of the service, whether it publishes ports, its slow start, stable version and cookie
-/// key, and its virtual IPs.
+/// key, its stack, and its virtual IPs.
 #[derive(Clone, Debug, PartialEq)]
-struct ServiceView(u32, bool, (u64, [Option<u64>; 2]), Vec<VirtualIp>);
+struct ServiceView(u32, bool, (u64, [Option<u64>; 2]), String, Vec<VirtualIp>);
 
 impl Routes {
     /// Ids of all nodes, services and networks with routes.
@@ -164,6 +166,7 @@ impl Routes {
                 service.number,
                 !service.ports.is_empty(),
                 shares,
+                service.spec.as_ref().map_or("", ServiceSpec::stack).to_owned(),
                 service.virtual_ips.clone(),
             )
         });
@@ -335,6 +338,7 @@ impl Routes {
         self.addresses.changes(&mut changes);
         self.deny_lists.changes(&mut changes);
         self.encryption.changes(&mut changes);
+        self.policies.table.changes(&mut changes);
         changes
     }
 
@@ -349,6 +353,7 @@ impl Routes {
         self.addresses.all(&mut changes);
         self.deny_lists.all(&mut changes);
         self.encryption.all(&mut changes);
+        self.policies.table.all(&mut changes);
         changes
     }
 }
@@ -467,13 +472,16 @@ fn names(
     let networks = task.spec.as_ref().map_or(&[][..], |spec| &spec.networks);
     let config = networks.iter().find(|config| is_named(&config.target));
     let aliases = config.map_or(&[][..], |config| &config.aliases).iter().cloned();
+    let of_service = service.and_then(|it| it.spec.as_ref()).map(ServiceSpec::stack);
+    let of_service = of_service.filter(|stack| !stack.is_empty());
     BackendNames {
         service: std::iter::once(service.map_or(&*task.service_name, Service::name).to_owned())
             .chain(aliases)
             .collect(),
         task: template::task_name(task),
         hostname: template::hostname(task, || facts(node)).unwrap_or_default(),
-        stack: task.stack().to_owned(),
+        stack: of_service.unwrap_or_else(|| task.stack()).to_owned(),
+        is_container: service.is_none(),
     }
 }
 

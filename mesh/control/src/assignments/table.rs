@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use shoal_api::{
     AssignmentChange, DenyList, Encryption, RouteAddresses, RouteBackend, RouteNetwork, RouteNode,
-    RouteService, RouteVirtualIp, assignment_change::Item,
+    RoutePolicy, RouteService, RouteVirtualIp, assignment_change::Item,
 };
 
 use super::messages::Changes;
@@ -51,6 +51,20 @@ impl Route for RouteService {
 
     fn item(self) -> Item {
         Item::Service(self)
+    }
+}
+
+impl Route for RoutePolicy {
+    fn owner(&self) -> &str {
+        &self.service_id
+    }
+
+    fn key(number: u32) -> Item {
+        Item::Policy(Self { number, ..Self::default() })
+    }
+
+    fn item(self) -> Item {
+        Item::Policy(self)
     }
 }
 

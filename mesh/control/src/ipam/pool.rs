@@ -15,6 +15,7 @@ use shoal_api::{Attachment, Network, NetworkSpec, Service, Task, TaskState, ipv6
 
 use crate::draft::Draft;
 use crate::id::Id;
+use crate::ipam::quarantine::Quarantine;
 use crate::ipam::taken_numbers::{TakenNumbers, next_free};
 use crate::store::{Claim, Store, address};
 
@@ -418,10 +419,13 @@ impl Pools {
     /// Ended tasks that still hold addresses, where every ready node's kernel knows that they
     /// ended.
     pub(crate) fn ended(&self, store: &Store, held_by_all: u64) -> Vec<Id> {
+        let quarantine = Quarantine::of(store);
         let known = |id: &Id| {
             let task: Option<&Arc<Task>> = store.task(id);
             task.is_some_and(|task| {
-                task.state() > TaskState::Running && task.version() <= held_by_all
+                task.state() > TaskState::Running
+                    && task.version() <= held_by_all
+                    && !quarantine.holds(task)
             })
         };
         let ended = self.held.iter().filter(|(_, (_, ended))| *ended).map(|(id, _)| *id);

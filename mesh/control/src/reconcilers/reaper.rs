@@ -4,12 +4,14 @@
 //!   the node is down or gone, it goes at once: a node that comes back is sent a complete set
 //!   without the task, and stops it.
 //! * A removed task's address may be given to another task. So the task must first have left the
-//!   kernels of all ready nodes, or packets for it would reach its successor.
+//!   kernels of all ready nodes, or packets for it would reach its successor. A network policy may
+//!   keep it in [quarantine](crate::ipam::quarantine) for longer.
 //! * Ended tasks are kept as history: some for each slot, or for each node if the service is
 //!   global. For jobs, the present run and all earlier runs have a history each.
 //!
 //! Source: `SwarmKit`, manager/orchestrator/taskreaper.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use shoal_api::{Kind, NodeState, Task, TaskState};
 
 use crate::draft::{Draft, Touched};
 use crate::id::Id;
+use crate::ipam::quarantine::Quarantine;
 use crate::orchestrator::restart::history;
 use crate::orchestrator::{age_key, ended_by_itself, is_stopped, is_wanted};
 use crate::role::{Role, StepContext};
@@ -102,8 +105,9 @@ impl Role for Reaper {
         }
         self.held_by_all = context.held_by_all;
         self.look_at(draft, news);
+        let quarantine = OnceCell::new();
         while let Some(slot) = self.dirty.pop_first() {
-            if !self.clear(draft, slot) {
+            if !self.clear(draft, slot, &quarantine) {
                 self.dirty.insert(slot);
                 break;
             }
@@ -170,9 +174,19 @@ impl Reaper {
     }
 
     /// Removes what is over in a slot. Returns `false` if the batch was full before that was done.
-    fn clear(&mut self, draft: &mut Draft<'_>, slot: SlotTuple) -> bool {
+    fn clear(
+        &mut self,
+        draft: &mut Draft<'_>,
+        slot: SlotTuple,
+        quarantine: &OnceCell<Quarantine>,
+    ) -> bool {
         for task_id in over(draft, slot, self.history) {
-            if !is_forgotten(draft, &task_id, self.held_by_all) {
+            let store = draft.committed();
+            let is_held = store.task(&task_id).is_some_and(|task| {
+                !task.attachments.is_empty()
+                    && quarantine.get_or_init(|| Quarantine::of(store)).holds(task)
+            });
+            if is_held || !is_forgotten(draft, &task_id, self.held_by_all) {
                 self.waiting.insert(slot);
             } else if draft.has_room() {
                 draft.remove(Kind::Task, &task_id);

@@ -3,6 +3,7 @@
 //! Nothing here reaches Raft, and a new leader starts empty. A node's sample counts only for its
 //! own tasks, and only while the node is ready.
 
+mod calls;
 mod locality;
 mod overview;
 mod page;
@@ -16,6 +17,7 @@ use shoal_api::{
     DropSample, HistoryPoint, HostSample, NodeSample, NodeState, Service, TaskSample, Usage,
 };
 
+use self::calls::Calls;
 pub use self::summary::{scrape_targets, summarize};
 use crate::id::{Hasher, Id};
 use crate::reconcilers::autoscaler::{self, SAMPLE_LIFETIME};
@@ -48,6 +50,7 @@ pub struct Samples {
     nodes: BTreeMap<Id, Report>,
     cluster: VecDeque<HistoryPoint>,
     services: BTreeMap<Id, VecDeque<HistoryPoint>>,
+    calls: Calls,
     watched_at: Option<Timestamp>,
     /// By service and node.
     budgets: BTreeMap<String, BTreeMap<Id, u32>>,
@@ -64,6 +67,8 @@ pub struct Heard {
     pub deciding: Vec<TaskSample>,
     /// See [`ReportUsageResponse`](shoal_api::ReportUsageResponse).
     pub local_budgets: BTreeMap<String, u32>,
+    /// The node's next sample must have all of its records of calls.
+    pub lacks_calls: bool,
 }
 
 /// One node's latest sample, without what it may not state.
@@ -86,9 +91,11 @@ impl Samples {
         &mut self,
         store: &Store,
         node_id: &str,
-        sample: NodeSample,
+        mut sample: NodeSample,
         now: Timestamp,
     ) -> Heard {
+        let lacks_calls =
+            sample.calls.take().is_some_and(|calls| !self.calls.heard(store, node_id, calls, now));
         let report = Report::of(store, node_id, sample, now);
         let decides = |id: &Id| {
             store.service(id).is_some_and(|it| {
@@ -110,13 +117,17 @@ impl Samples {
             self.extend_history(store, now);
         }
         let local_budgets = self.local_budgets(store, node_id, now);
-        let wanted = match self.watched_at {
-            Some(at) if at <= now && now.since(at) < WATCH_TIME => PERIOD_WATCHED,
-            _ if !deciding.is_empty() || !self.budgets.is_empty() => PERIOD_DECIDING,
-            _ => PERIOD_IDLE,
-        };
-        let nodes = u32::try_from(store.node_count()).unwrap_or(u32::MAX);
-        Heard { period: wanted.max(PERIOD_PER_NODE * nodes), deciding, local_budgets }
+        let is_deciding = !deciding.is_empty() || !self.budgets.is_empty();
+        let unwatched = paced(store, if is_deciding { PERIOD_DECIDING } else { PERIOD_IDLE });
+        let period = self.watched_period(store, now).unwrap_or(unwatched);
+        Heard { period, deciding, local_budgets, lacks_calls }
+    }
+
+    /// The time between a node's samples, if somebody watches the cluster.
+    #[must_use]
+    pub fn watched_period(&self, store: &Store, now: Timestamp) -> Option<Duration> {
+        let watched_at = self.watched_at.filter(|at| *at <= now && now.since(*at) < WATCH_TIME);
+        watched_at.map(|_| paced(store, PERIOD_WATCHED))
     }
 
     fn local_budgets(
@@ -147,6 +158,7 @@ impl Samples {
 
     fn extend_history(&mut self, store: &Store, now: Timestamp) {
         self.nodes.retain(|id, report| report.stands(store, id, now));
+        self.calls.follow_nodes(store);
         let (mut total, mut by_service) = (Usage::default(), BTreeMap::<Id, Usage>::new());
         for (service, usage) in self.nodes.values().flat_map(|report| report.tasks.values()) {
             total += *usage;
@@ -169,6 +181,10 @@ impl Samples {
     }
 }
 
+fn paced(store: &Store, wanted: Duration) -> Duration {
+    wanted.max(PERIOD_PER_NODE * u32::try_from(store.node_count()).unwrap_or(u32::MAX))
+}
+
 fn distance(point: &HistoryPoint, now: Timestamp) -> Duration {
     Duration::from_nanos(point.time_ns.abs_diff(now.nanos()))
 }
@@ -179,7 +195,7 @@ fn is_active(point: &HistoryPoint) -> bool {
 
 impl Report {
     fn of(store: &Store, node_id: &str, sample: NodeSample, at: Timestamp) -> Self {
-        let NodeSample { tasks, ingress, drops, host } = sample;
+        let NodeSample { tasks, ingress, drops, host, calls: _ } = sample;
         let tasks = tasks.into_iter().filter_map(|sample| {
             let task = store.task(&sample.task_id).filter(|task| task.node_id == node_id)?;
             let usage = sample.usage.unwrap_or_default().sanitized();

@@ -87,6 +87,7 @@ impl Samples {
             usage: Some(usage),
             history: history.into_iter().flatten().copied().collect(),
             drops: view.drops(),
+            calls: request.calls.as_ref().map(|it| self.calls.sums(store, it, now)),
         }
     }
 }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use shoal_api::constraint::{self, Constraint};
 use shoal_api::{
     GenericResource, Node, NodeState, Obstacle, Placement, PortConfig, SchedulerFilter as Filter,
-    Service, Task, TaskState, generic_resource, single_ports,
+    Service, Task, TaskState, generic_resource, policy, single_ports,
 };
 
 use super::node_set::{HostPort, NodeInfo, host_port, is_active};
@@ -56,6 +56,8 @@ pub(super) struct Needs {
     /// The image is a directory of the host, or there is none: it needs no Docker Engine.
     from_directory: bool,
     needs_wireguard: bool,
+    /// A network policy applies to the tasks, which a downgraded node would ignore.
+    has_rules: bool,
     pub(super) has_local_volume: bool,
     /// Labels whose values the tasks are spread over, the most important first.
     pub(super) spread: Vec<String>,
@@ -84,6 +86,9 @@ fn other_track(store: &Store, service: &Service, task: &Task) -> BTreeMap<String
 impl Needs {
     /// * `service` - the task's service, if it still exists.
     pub(super) fn of(store: &Store, task: &Task, service: Option<&Service>) -> Self {
+        let of_cluster = store.cluster().and_then(|it| it.spec.as_ref());
+        let has_rules = of_cluster.is_some_and(|it| policy::restricts(it.egress()))
+            || service.and_then(|it| it.spec.as_ref()).is_some_and(|it| it.policy().has_rules());
         // Its orchestrator has applied the constraints, and it is no replica.
         let service = service.filter(|_| !task.is_forwarder());
         let spec = task.spec.as_ref();
@@ -126,6 +131,7 @@ impl Needs {
                     .and_then(|spec| spec.container.as_ref())
                     .is_some_and(|container| container.image.starts_with("rootfs:/")),
             needs_wireguard: task.needs_wireguard(),
+            has_rules,
             has_local_volume: spec.is_some_and(|spec| spec.has_local_volume()),
             spread: spread.filter(is_label).cloned().collect(),
         }
@@ -149,6 +155,9 @@ impl Needs {
             Obstacle::DiskReadOnly => return Some(Filter::DiskReadOnly),
             Obstacle::NoRuntime if self.from_directory => {}
             Obstacle::NoRuntime => return Some(Filter::Runtime),
+        }
+        if self.has_rules && !node.applies_policies() {
+            return Some(Filter::Ready);
         }
         if !self.has_resources(row) {
             return Some(Filter::Resource);

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::{
-    Balancing, EndpointSpec, Placement, PortConfig, ServiceSpec, TaskSpec, labels, single_ports,
-    validate,
+    Balancing, EndpointSpec, NetworkPolicy, Placement, PortConfig, ServiceSpec, TaskSpec, labels,
+    single_ports, validate,
 };
 
 /// Copies the listed fields that differ between `old` and `new` to `target`. Every field must be
@@ -36,7 +36,7 @@ pub(super) fn with_edit(target: &ServiceSpec, old: &ServiceSpec, new: &ServiceSp
     let mut merged = target.clone();
     carry!(merged, old, new, ServiceSpec {
         replicas, max_concurrent, update, rollback, schedule, autoscale
-    } except { name, mode, labels, task, endpoint, balancing });
+    } except { name, mode, labels, task, endpoint, balancing, policy });
     for key in old.labels.keys().chain(new.labels.keys()) {
         if old.labels.get(key) != new.labels.get(key) && !labels::is_of_tasks(key) {
             copy_label(&mut merged.labels, &new.labels, key);
@@ -45,12 +45,14 @@ pub(super) fn with_edit(target: &ServiceSpec, old: &ServiceSpec, new: &ServiceSp
     merge(&mut merged.task, [&old.task, &new.task], |it, old, new| task(it, old, new));
     merge(&mut merged.endpoint, [&old.endpoint, &new.endpoint], endpoint);
     merge(&mut merged.balancing, [&old.balancing, &new.balancing], balancing);
+    merge(&mut merged.policy, [&old.policy, &new.policy], policy);
     merge_lists(&mut merged, [target, old, new]);
     merged.join_ports();
     // The edit may depend on another option that the update has set, or even on its tasks. A
     // rollback must remain possible, with the filters at least.
     let mut filtered = target.clone();
     merge(&mut filtered.endpoint, [&old.endpoint, &new.endpoint], filters);
+    merge(&mut filtered.policy, [&old.policy, &new.policy], policy);
     let mut candidates = [merged, with_tasks_of(target, new), filtered].into_iter();
     candidates.find(|spec| validate::service_spec(spec).is_ok()).unwrap_or_else(|| target.clone())
 }
@@ -109,6 +111,10 @@ fn balancing(target: &mut Balancing, old: &Balancing, new: &Balancing) {
         prefer, slow_start_ns, affinity_timeout_ns, canary, canary_max_failures, no_outlier_ejection,
         backends, resets_unready, access_log, by_connections
     } except {});
+}
+
+fn policy(target: &mut NetworkPolicy, old: &NetworkPolicy, new: &NetworkPolicy) {
+    carry!(target, old, new, NetworkPolicy { allow, egress, logs_only } except {});
 }
 
 fn filters(target: &mut EndpointSpec, old: &EndpointSpec, new: &EndpointSpec) {

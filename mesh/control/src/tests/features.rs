@@ -32,7 +32,7 @@ fn set_health_port(bed: &mut Bed, health_port: u32) -> Result<(), String> {
     update_cluster(bed, |spec| spec.health_port = health_port)
 }
 
-fn update_cluster(
+pub(super) fn update_cluster(
     bed: &mut Bed,
     edit: impl FnOnce(&mut shoal_api::ClusterSpec),
 ) -> Result<(), String> {

@@ -27,6 +27,7 @@ mod node_input;
 mod one_writer;
 mod outages;
 mod paused;
+mod policies;
 mod ports;
 mod readiness;
 mod reaper;

@@ -15,11 +15,11 @@ use super::{Bed, session, spec};
 use crate::writes::networks::local_subnet6;
 use crate::{Input, Refusal, RefusalKind, WriteAnswer};
 
-fn network(name: &str) -> NetworkSpec {
+pub(super) fn network(name: &str) -> NetworkSpec {
     NetworkSpec { name: name.into(), ..NetworkSpec::default() }
 }
 
-fn creation(spec: NetworkSpec) -> write::Write {
+pub(super) fn creation(spec: NetworkSpec) -> write::Write {
     write::Write::CreateNetwork(CreateNetworkRequest { spec: Some(spec) })
 }
 
@@ -28,7 +28,7 @@ fn removal(name: &str) -> write::Write {
 }
 
 /// A service of so many tasks on these networks.
-fn on(name: &str, replicas: u64, networks: &[&str]) -> ServiceSpec {
+pub(super) fn on(name: &str, replicas: u64, networks: &[&str]) -> ServiceSpec {
     let mut spec = spec(name, replicas, &[]);
     spec.task.as_mut().unwrap().networks = networks
         .iter()

@@ -38,6 +38,7 @@ pub(crate) fn update(
     spec.tunnel_bypass = spec.tunnel_bypass.or(old.tunnel_bypass);
     spec.shutdown_delay_ns = spec.shutdown_delay_ns.or(old.shutdown_delay_ns);
     spec.healthy_when_drained = spec.healthy_when_drained.or(old.healthy_when_drained);
+    spec.egress = spec.egress.or_else(|| old.egress.clone());
     validate::cluster_spec(&spec)?;
     validate::health_options(&old, &spec)?;
     if !request.address_pools.is_empty() {

@@ -95,7 +95,7 @@ pub struct Gap {
 impl State {
     /// Takes the complete set of assignments, or the next changes.
     ///
-    /// The caller handles tasks, secrets and configs.
+    /// The caller handles tasks, secrets, configs and [policies](crate::policy).
     ///
     /// # Errors
     /// [`Gap`] if earlier changes are missing. The state is unchanged then.
@@ -338,7 +338,7 @@ impl State {
                 self.follow_task(task, change.remove);
                 return false;
             }
-            Some(Item::Secret(_) | Item::Config(_)) | None => return false,
+            Some(Item::Secret(_) | Item::Config(_) | Item::Policy(_)) | None => return false,
         }
         true
     }

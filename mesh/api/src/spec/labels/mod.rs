@@ -24,6 +24,14 @@ pub const API: &str = "shoal.api";
 /// Lists a service's external backends. Such a service needs no image.
 pub const BACKENDS: &str = "shoal.backend";
 
+impl ServiceSpec {
+    /// The stack that the service belongs to, or an empty text.
+    #[must_use]
+    pub fn stack(&self) -> &str {
+        self.labels.get(STACK).map_or("", String::as_str)
+    }
+}
+
 /// Whether a service's label describes its tasks, and so is rolled back with them.
 #[must_use]
 pub fn is_of_tasks(key: &str) -> bool {

@@ -8,7 +8,7 @@
 use crate::access::{Access, Unfiltered};
 use crate::api_access::ApiAccess;
 use crate::encryption::OPTION;
-use crate::{NetworkSpec, ServiceSpec, escape, labels, suggest};
+use crate::{NetworkPolicy, NetworkSpec, ServiceSpec, escape, labels, policy, suggest};
 
 /// No longer label is compared with the options.
 const KEY_BYTES_MAX: usize = 40;
@@ -48,6 +48,12 @@ pub enum IneffectiveRestriction {
          remove the ports"
     )]
     LastNetwork,
+    /// An empty list of rules allows everything.
+    #[error(
+        "without its rules, {harm}. If that is intended, use {flag} all, or the label \
+         shoal.{name}=all. To allow nothing, use none"
+    )]
+    LastRule { name: &'static str, flag: &'static str, harm: &'static str },
     /// The task would reach a socket that the label does not restrict.
     #[error(
         "shoal.api=read-only can have no effect: the mount of {} exposes a socket with full \
@@ -83,6 +89,7 @@ pub fn service_restrictions(
     let stored = stored.unwrap_or(&unset);
     option_labels(stored, spec)?;
     filters(&stored.access(), &spec.access())?;
+    rules(stored.policy(), spec.policy())?;
     let known = api_bypasses(stored);
     match api_bypasses(spec).into_iter().find(|path| !known.contains(path)) {
         Some(path) => Err(IneffectiveRestriction::ApiMount { path: path.to_owned() }),
@@ -160,6 +167,17 @@ fn filters(old: &Access, new: &Access) -> Result<(), IneffectiveRestriction> {
         Some(network) => Err(IneffectiveRestriction::AllowsAll { network: network.to_string() }),
         None => Ok(()),
     }
+}
+
+fn rules(old: &NetworkPolicy, new: &NetworkPolicy) -> Result<(), IneffectiveRestriction> {
+    let (name, flag, harm) = if old.is_closed() && new.allow.is_empty() {
+        ("allow", "--allow-add", "the service is open to every task on its networks")
+    } else if policy::restricts(&old.egress) && new.egress.is_empty() {
+        ("egress", "--egress", "the service's tasks may call every address")
+    } else {
+        return Ok(());
+    };
+    Err(IneffectiveRestriction::LastRule { name, flag, harm })
 }
 
 /// The sources of the mounts through which a task that is meant to read has full access.
