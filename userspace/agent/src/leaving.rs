@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use crate::error::StartError;
 use crate::host::host_shutdown;
-use crate::host::layout::{LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
+use crate::host::layout::{CALLS, LEDGER, MANAGERS, ROUTES, STARTING, TASKS};
 
 /// Removes the tasks of a node whose agent does not run, and what the agent keeps on disk, as
 /// [`Agent::remove_all`](crate::Agent::remove_all) does: each task is asked to stop and has its
@@ -125,7 +125,8 @@ pub(crate) fn remove_files(state_dir: &Path) {
     let routes = fs::remove_file(state_dir.join(ROUTES));
     let starting = fs::remove_file(state_dir.join(STARTING));
     let ledger = fs::remove_file(state_dir.join(LEDGER));
-    for removed in [tasks, attached, logs, managers, routes, starting, ledger] {
+    let calls = fs::remove_file(state_dir.join(CALLS));
+    for removed in [tasks, attached, logs, managers, routes, starting, ledger, calls] {
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::warn!(dir = %state_dir.display(), %error, "failed to delete the agent's files");

@@ -277,6 +277,8 @@ impl Agent {
         });
         housekeeping
             .spawn(supervise("host-dns", shoal_runtime::host_servers::follow(tasks.clone())));
+        let (found, docker_user_rules) = watch::channel(Vec::new());
+        housekeeping.spawn(supervise("docker-user", host::docker_user::follow(found)));
         worker.adopt().map_err(error(&tasks))?;
         let data_path = DataPath::watch(own, dataplane.clone(), peers.receiver(), ipsec);
         peers.begin();
@@ -302,6 +304,7 @@ impl Agent {
             sampler: sampler.clone(),
             data_path,
             volumes: config.volumes,
+            docker_user_rules,
             peers: peers.clone(),
             restart_notice: restart_notice.clone(),
         };

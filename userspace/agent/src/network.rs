@@ -16,7 +16,7 @@ use shoal_api::{Attachment, EngineNetworks, Protocol, Task, single_ports};
 use shoal_dns::name_server::{NameServer, Registration};
 use shoal_routing::TaskLink;
 use shoal_routing::driver::{EGRESS_ADDRESS, ForwardTo};
-use shoal_routing::keys::parse_mac;
+use shoal_routing::keys::{own_mac, parse_mac};
 
 use crate::dataplane::{DataplaneClient, DataplaneError};
 
@@ -174,17 +174,6 @@ fn way_out(task: &Task, interface: u8) -> TaskLink {
         routes_by_source: false,
         published: Vec::new(),
     }
-}
-
-/// A MAC for a task that no manager gave one: of local use, beside those that managers give, which
-/// begin with 02 and 06.
-fn own_mac(task_id: &str) -> [u8; 6] {
-    // FNV-1a: the same in every release, since a restarted daemon must find the interface right.
-    let hash = task_id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    let [a, b, c, d, e, ..] = hash.to_be_bytes();
-    [0x0a, a, b, c, d, e]
 }
 
 fn task_link(task: &Task, of: &Attachment, interface: u8) -> Result<TaskLink, NetworkError> {

@@ -7,16 +7,18 @@ use shoal_api::escape;
 
 /// The texts that are shown, by the names of their fields, besides those that end in `_id`.
 /// Numbers, booleans and enums are shown too. Of any other field, only the path is.
-const SHOWN: [&str; 20] = [
+const SHOWN: [&str; 23] = [
     "add",
     "addr",
     "address",
     "addrs",
     "advertise_addr",
+    "allow",
     "allow_from",
     "cap_add",
     "constraints",
     "deny_from",
+    "egress",
     "hostname",
     "image",
     "ips",
@@ -24,6 +26,7 @@ const SHOWN: [&str; 20] = [
     "name",
     "program",
     "remove",
+    "rules",
     "source",
     "target",
     "task",

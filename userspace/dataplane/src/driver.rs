@@ -8,12 +8,14 @@ use std::time::Instant;
 use async_trait::async_trait;
 use futures::TryFutureExt as _;
 use shoal_datapath::Reason;
+use shoal_datapath::abi::CallKey;
 use shoal_datapath::abi::{Backend, Cookies, Frontend, Slot};
 use shoal_datapath::wire::protocol::Protocol;
 use shoal_routing::diff::{Step, diff};
 use shoal_routing::driver::{
     DataplaneHandles, Digests, DriverError, Filter, ForwardTo, KernelReport, Pending,
 };
+use shoal_routing::policy::Guards;
 use shoal_routing::{DataplaneDriver, Detachment, Plan, TaskLink, TaskPort, Teller};
 use tracing::warn;
 
@@ -71,6 +73,14 @@ impl DataplaneDriver for Dataplane {
         self.bypass.follow(bypass);
         self.wireguard.follow(node, encryption)?;
         Ok(steps.len())
+    }
+
+    fn guard(&mut self, guards: &Guards) -> Result<(), DriverError> {
+        Ok(self.put_guards(guards)?)
+    }
+
+    fn take_calls(&mut self) -> Result<Vec<(CallKey, u64)>, DriverError> {
+        Ok(self.rules.take_calls()?)
     }
 
     fn held(&self) -> Result<Plan, DriverError> {

@@ -22,6 +22,7 @@ use tracing::{debug, info, warn};
 use crate::attach::links::{Links, program_on, sweep_task_links, task_link};
 use crate::bpf::pins::Pins;
 use crate::bpf_maps::endpoints::EndpointTables;
+use crate::bpf_maps::guards::key_of;
 use crate::bpf_maps::task_flows::TaskFlows;
 use crate::error::Error;
 use crate::host::loopback::LOOPBACK;
@@ -112,7 +113,7 @@ impl Endpoints {
         let is_intact = host.up && task.up && mtus.task.is_none_or(|mtu| mtu == task.mtu);
         let known = self.tables.lock().endpoint(link.mac).filter(|it| it.ifindex == host.index);
         if let Some(known) = known.filter(|_| is_intact && task.alias.starts_with(&stamp)) {
-            self.put_entries(link, &port, known.prefix, false)?;
+            self.put_entries(link, (&port, host.peer_netns), known.prefix, false)?;
             debug!(task.id = %link.task_id, interface = %name, "the task's interface is unchanged");
             return Ok(port);
         }
@@ -138,7 +139,12 @@ impl Endpoints {
         }
         net.set_up(host.index).await.map_err(failed(&name, "set the link up"))?;
         let address6 = configure(&inside, &task, link, host_mac, mtus).await?;
-        self.put_entries(link, &port, address6.map(prefix).unwrap_or_default(), !is_held)?;
+        self.put_entries(
+            link,
+            (&port, host.peer_netns),
+            address6.map(prefix).unwrap_or_default(),
+            !is_held,
+        )?;
         set_stamp(&stamp).await?;
         info!(
             task.id = %link.task_id, interface = %name, address = %link.address, vni = link.vni,
@@ -151,7 +157,7 @@ impl Endpoints {
     fn put_entries(
         &self,
         link: &TaskLink,
-        port: &TaskPort,
+        (port, namespace): (&TaskPort, Option<i32>),
         prefix: [u8; 12],
         is_new: bool,
     ) -> Result<(), Error> {
@@ -166,6 +172,7 @@ impl Endpoints {
         };
         let mut tables = self.tables.lock();
         tables.put_published(link.mac, &link.published)?;
+        tables.guards.set_namespace(key_of(link.mac, &endpoint), namespace)?;
         // Only backends are connected to; and a task runs without figures rather than not at all.
         if link.backend != 0
             && let Err(error) = tables.count_connections(&endpoint, is_new)

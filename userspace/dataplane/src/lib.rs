@@ -22,6 +22,7 @@ mod host;
 pub mod inspect;
 mod load;
 mod options;
+mod policies;
 mod takeover;
 mod trace;
 pub mod trace_event;

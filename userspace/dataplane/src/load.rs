@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use shoal_datapath::abi::{
-    ABI_VERSION, Config, DECAP_GSO, FLOWS_PER_SET, FORWARDER, RETURN_BY_XDP, maps, programs,
+    ABI_VERSION, Config, DECAP_GSO, FLOWS_PER_SET, FORWARDER, HAS_EGRESS_RULES, HAS_POLICY,
+    RETURN_BY_XDP, maps, programs,
 };
 use shoal_loops::supervise;
 use shoal_routing::Plan;
@@ -43,6 +44,7 @@ use crate::bpf_maps::meter::MapMeter;
 use crate::bpf_maps::nodes::Nodes;
 use crate::bpf_maps::own_ports::{HostPorts, Shortage};
 use crate::bpf_maps::route_classes::RouteClassMap;
+use crate::bpf_maps::rules::RuleTable;
 use crate::bpf_maps::tables::Tables;
 use crate::bpf_maps::task_flows::TaskFlows;
 use crate::bpf_maps::xdp_nics::XdpNicMap;
@@ -75,6 +77,7 @@ const TO_TASKS_LINK: &str = "to-tasks-tc";
 pub struct Dataplane {
     pub(crate) options: Options,
     pub(crate) tables: Tables,
+    pub(crate) rules: RuleTable,
     pub(crate) endpoints: Arc<Endpoints>,
     pub(crate) meter: Arc<MapMeter>,
     pub(crate) neighbours: Neighbours,
@@ -219,6 +222,7 @@ impl Dataplane {
             ports: Ports::new(options.host_listeners.clone(), std::time::Instant::now()),
             options,
             tables,
+            rules: RuleTable::open(dir)?,
             endpoints: Arc::new(endpoints),
             meter: Arc::new(MapMeter::open(&pins.maps())?),
             neighbours,
@@ -293,6 +297,9 @@ impl Dataplane {
                 _ => Group::of_program(program_on(endpoint.vni)),
             };
             self.links.lock().require(group)?;
+            if endpoint.flags & (HAS_POLICY | HAS_EGRESS_RULES) != 0 {
+                self.links.lock().require(Group::Policy)?;
+            }
         }
         let mut anew = 0;
         for interface in tasks {

@@ -102,6 +102,7 @@ impl ClusterSpec {
             tunnel_bypass: _,
             shutdown_delay_ns: _,
             healthy_when_drained: _,
+            egress: _,
         } = spec.clone();
         let (raft, ca) = (raft.unwrap_or_default(), ca.unwrap_or_default());
         let external = |it: ExternalCa| External {
@@ -182,6 +183,7 @@ impl ClusterSpec {
             tunnel_bypass: None,
             shutdown_delay_ns: None,
             healthy_when_drained: None,
+            egress: None,
         })
     }
 }

@@ -6,7 +6,7 @@ use super::File;
 
 /// Each crate and the crates of the workspace it may use. A crate that is not here is a problem:
 /// whoever adds one decides where it stands.
-const TABLE: [(&str, &[&str]); 38] = [
+const TABLE: [(&str, &[&str]); 39] = [
     ("base2histogram", &[]),
     ("shoal-datapath", &[]),
     ("shoal-programs", &["shoal-datapath"]),
@@ -22,6 +22,7 @@ const TABLE: [(&str, &[&str]); 38] = [
     ("shoal-proxy", &["shoal-api"]),
     ("shoal-audit", &["shoal-api"]),
     ("shoal-images", &["shoal-api"]),
+    ("shoal-docker-user", &["shoal-api"]),
     // A process of its own, that the agent starts.
     ("shoal-shim", &["shoal-images", "shoal-api"]),
     (
@@ -48,6 +49,7 @@ const TABLE: [(&str, &[&str]); 38] = [
         "shoal-agent",
         &[
             "shoal-runtime",
+            "shoal-docker-user",
             "shoal-dns",
             "shoal-routing",
             "shoal-transport",
@@ -63,7 +65,10 @@ const TABLE: [(&str, &[&str]); 38] = [
     ("shoal-docker-model", &["shoal-api"]),
     ("shoal-config", &["shoal-api"]),
     ("shoal-client", &["shoal-api", "shoal-docker-model", "shoal-proxy", "shoal-stack"]),
-    ("shoal-doctor", &["shoal-api", "shoal-client", "shoal-datapath", "shoal-docker-model"]),
+    (
+        "shoal-doctor",
+        &["shoal-api", "shoal-client", "shoal-datapath", "shoal-docker-model", "shoal-docker-user"],
+    ),
     ("shoal-terminal", &["shoal-api", "shoal-client", "shoal-docker-model"]),
     (
         "shoal-tools",
@@ -73,6 +78,7 @@ const TABLE: [(&str, &[&str]); 38] = [
             "shoal-config",
             "shoal-datapath",
             "shoal-docker-model",
+            "shoal-docker-user",
             "shoal-doctor",
             "shoal-stack",
             "shoal-terminal",
@@ -118,6 +124,7 @@ const TABLE: [(&str, &[&str]); 38] = [
             "shoal-dns",
             "shoal-dataplane",
             "shoal-engine-api",
+            "shoal-docker-user",
             "shoal-audit",
             "shoal-images",
             "shoal-proxy",

@@ -168,7 +168,7 @@ impl Agent {
                     ensure!(self.secrets.remove(&secret.id), "it has no secret {}", secret.id);
                 }
                 Item::Secret(secret) => drop(self.secrets.insert(secret.id)),
-                Item::Addresses(_) | Item::DenyList(_) => {}
+                Item::Addresses(_) | Item::DenyList(_) | Item::Policy(_) => {}
                 Item::Config(_) | Item::Encryption(_) => bail!("no task needs a config or a key"),
             }
         }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use shoal_api::{Assignments, BypassInfo, DataplaneStatus};
+use shoal_api::{Assignments, BypassInfo, CallReport, DataplaneStatus};
 use shoal_routing::driver::{Filter, ForwardTo};
 use shoal_routing::plan::Gap;
 use shoal_routing::{Detachment, Directory, DriverError, TaskLink};
@@ -52,6 +52,7 @@ pub(super) enum Command {
     Probed(bool, Reply<()>),
     LocalBudgets(BTreeMap<String, u32>),
     Bypass(Reply<Option<BypassInfo>>),
+    Calls(Option<u64>, Reply<Option<(CallReport, u64)>>),
     Counters(Reply<Counters>),
     Status(Reply<Option<DataplaneStatus>>),
     StartXdp(Reply<()>),

@@ -14,6 +14,7 @@ mod frontends;
 mod interfaces;
 mod outputs;
 mod owner;
+mod policy;
 mod routes;
 mod saved;
 
@@ -22,7 +23,8 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use shoal_api::{
-    Assignments, BypassInfo, BypassReport, DataplaneStatus, KernelReport, NicReport, WireguardInfo,
+    Assignments, BypassInfo, BypassReport, CallReport, DataplaneStatus, KernelReport, NicReport,
+    WireguardInfo,
 };
 use shoal_loops::supervise;
 use shoal_routing::driver::{Filter, ForwardTo};
@@ -168,6 +170,11 @@ impl DataplaneClient {
     /// When the agent was shut down.
     pub async fn directory(&self) -> Result<Directory, DataplaneError> {
         self.request(Command::Directory).await
+    }
+
+    /// The records of calls that have changed after a version, and their present version.
+    pub(crate) async fn calls(&self, seen: Option<u64>) -> Option<(CallReport, u64)> {
+        self.request(|done| Command::Calls(seen, done)).await.ok()?
     }
 
     /// Whose the rings are.

@@ -21,9 +21,10 @@ use super::bypass;
 use super::command::{Command, DataplaneError, Nodes, Reply, RingOwners};
 use super::interfaces::Interfaces;
 use super::outputs::{Health, Outputs, publish};
+use super::policy::Enforcer;
 use super::routes::Routes;
 use super::saved::Saved;
-use crate::host::layout::ROUTES;
+use crate::host::layout::{CALLS, ROUTES};
 use crate::task_state::conditions::ByTask;
 use crate::traces::Traces;
 
@@ -89,6 +90,7 @@ pub(super) struct Owner {
     /// Whether `state` is from a manager, and not from disk.
     is_assigned: bool,
     saved: Saved,
+    enforcer: Enforcer,
     outputs: Outputs,
     /// Steps that repairs took.
     repairs: u64,
@@ -114,6 +116,7 @@ impl Owner {
         Self {
             driver,
             saved: Saved::at(setup.file.clone()),
+            enforcer: Enforcer::new(setup.file.with_file_name(CALLS)),
             setup,
             state: State::default(),
             routes: None,
@@ -136,11 +139,13 @@ impl Owner {
 
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Command>) -> End {
         self.publish_report();
+        self.enforcer.restore().await;
         self.restore().await;
         let start = Instant::now();
         let mut look_at = start + CHECK_INTERVAL;
         loop {
             let (retry_at, save_at) = (self.retry_at, self.saved.due());
+            let save_calls_at = self.enforcer.file.due();
             // Not while a newer plan is tried again: the old one is not to be repaired.
             let resync_at = self.resync_at.filter(|_| retry_at.is_none());
             // A resync would wait for running changes, and plans with it. So they end first.
@@ -152,8 +157,10 @@ impl Owner {
                 Ok(()) = self.setup.local_view.changed() => self.follow_local_view().await,
                 Ok(()) = self.setup.conditions.changed() => self.follow_local_view().await,
                 () = sleep_until(save_at.unwrap_or_else(Instant::now)), if save_at.is_some() => {
-                    self.saved.write(&self.state);
+                    self.saved.write(|| self.state.save());
                 }
+                () = sleep_until(save_calls_at.unwrap_or_else(Instant::now)),
+                    if save_calls_at.is_some() => self.enforcer.save(),
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {
                     self.apply().await;
                 }
@@ -168,6 +175,7 @@ impl Owner {
                     if has_aged && self.retry_at.is_none() {
                         self.apply().await;
                     }
+                    self.enforcer.collect(&mut *self.driver, &self.state);
                     self.bypass = bypass::report(&*self.driver, &self.state, &self.setup.node_id);
                     let counters = self.driver.counters().unwrap_or_default();
                     let packets = counters.iter().map(|(name, (packets, _))| (&**name, *packets));
@@ -181,7 +189,7 @@ impl Owner {
                     Some(Command::Stop(done)) => {
                         self.interfaces.finish(&mut *self.driver).await;
                         self.stop_tracing().await;
-                        self.saved.flush(&self.state).await;
+                        tokio::join!(self.saved.flush(|| self.state.save()), self.enforcer.flush());
                         drop(self.driver);
                         // Nobody may be waiting any more.
                         let _ = done.send(Ok(()));
@@ -220,6 +228,10 @@ impl Owner {
             Command::Bypass(done) => {
                 let _ =
                     done.send(Ok(bypass::info(&*self.driver, &self.state, &self.setup.node_id)));
+            }
+            Command::Calls(seen, done) => {
+                self.enforcer.collect(&mut *self.driver, &self.state);
+                let _ = done.send(Ok(self.enforcer.report(seen)));
             }
             Command::Counters(done) => {
                 let _ = done.send(self.driver.counters().map_err(DataplaneError::from));
@@ -269,10 +281,15 @@ impl Owner {
     async fn assign(&mut self, assignments: &Assignments) -> Result<(), Gap> {
         let before = self.routes.as_ref().map(|routes| routes.index);
         let screened = self.state.host_network_tasks().clone();
+        self.enforcer.prepare_for(assignments, &mut *self.driver, &self.state);
         self.state.apply(assignments)?;
+        self.enforcer.follow(assignments);
         // The leader's timers change routes without a new index, as in a slow start.
         let is_route = |it: &AssignmentChange| {
-            !matches!(it.item, Some(Item::Task(_) | Item::Secret(_) | Item::Config(_)))
+            !matches!(
+                it.item,
+                Some(Item::Task(_) | Item::Secret(_) | Item::Config(_) | Item::Policy(_))
+            )
         };
         let is_complete = assignments.r#type() == AssignmentsType::Complete;
         let has_changed = before != Some(self.state.routes_index())
@@ -280,8 +297,13 @@ impl Owner {
             || !is_complete && assignments.changes.iter().any(is_route);
         if has_changed {
             self.saved.changed();
-        } else if self.is_assigned && self.retry_at.is_none() && !is_complete {
-            // They are only about this node's tasks, and a plan takes time for every service.
+        } else if self.is_assigned
+            && self.retry_at.is_none()
+            && !is_complete
+            && self.enforcer.enforce(&mut *self.driver, &self.state).is_ok()
+        {
+            // They are only about this node's tasks or about policies, and a plan takes time for
+            // every service.
             self.outputs.held.send_replace(self.state.index());
             return Ok(());
         }
@@ -387,14 +409,20 @@ impl Owner {
         for problem in self.state.problems() {
             tracing::warn!(%problem, index = plan.index, "ignoring an invalid assignment");
         }
-        match self.driver.apply(&plan).await {
+        // The rules come first: a new caller is refused once the plan has made it known.
+        let enforced = self.enforcer.enforce(&mut *self.driver, &self.state);
+        let applied = self.driver.apply(&plan).await;
+        if applied.is_ok() {
+            // Rules that cannot be written must not keep other services from finding each other.
+            self.outputs.names.send_replace(self.state.names().clone());
+            publish(&self.outputs.nodes, self.others());
+        }
+        match applied.and_then(|steps| enforced.map(|()| steps)) {
             Ok(steps) => {
                 tracing::debug!(index = plan.index, steps, "plan applied");
                 self.retry_at = None;
                 self.resync_at.get_or_insert_with(|| Instant::now() + self.setup.resync_every);
                 self.backoff.reset();
-                self.outputs.names.send_replace(self.state.names().clone());
-                publish(&self.outputs.nodes, self.others());
                 publish(&self.outputs.task_paths, plan.encryption.task_paths());
                 publish(&self.outputs.checks, self.state.checks_digest());
                 self.refusal = None;

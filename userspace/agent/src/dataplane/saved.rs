@@ -1,14 +1,13 @@
-//! The routes on disk, for a daemon that restarts while there is no manager.
+//! A file for the next daemon: the routes, in case it starts without a manager, or the records of
+//! calls.
 //!
-//! They are written a moment after they change, by another thread: a slow disk holds up no plan.
-//! The file may therefore be old, which [`State::restore`] finds out.
+//! It is written a moment after a change, by another thread: a slow disk holds up no plan. The file
+//! may therefore be old, which [`State::restore`](shoal_routing::State::restore) finds out.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use prost::Message as _;
-use shoal_api::Assignments;
-use shoal_routing::State;
+use prost::Message;
 use shoal_runtime::task_files;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, timeout};
@@ -33,11 +32,11 @@ impl Saved {
         Self { file, due: None, delay: DELAY, writing: None }
     }
 
-    /// A file that is missing or damaged is no loss: the managers know better.
-    pub(super) async fn read(&self) -> Option<Assignments> {
+    /// A file that is missing or damaged counts as none.
+    pub(super) async fn read<M: Message + Default>(&self) -> Option<M> {
         let file = self.file.clone();
         let bytes = timeout(DISK_TIMEOUT, spawn_blocking(|| std::fs::read(file))).await;
-        Assignments::decode(bytes.ok()?.ok()?.ok()?.as_slice()).ok()
+        M::decode(bytes.ok()?.ok()?.ok()?.as_slice()).ok()
     }
 
     pub(super) fn changed(&mut self) {
@@ -49,23 +48,23 @@ impl Saved {
         self.due
     }
 
-    pub(super) fn write(&mut self, state: &State) {
+    pub(super) fn write<M: Message + 'static>(&mut self, content: impl Fn() -> M) {
         self.due = None;
         if self.writing.as_ref().is_some_and(|writing| !writing.is_finished()) {
             return self.changed();
         }
         let begun = Instant::now();
-        let (file, routes) = (self.file.clone(), state.save());
+        let (file, content) = (self.file.clone(), content());
         self.delay = DELAY.max(begun.elapsed() * SHARE);
         self.writing = Some(spawn_blocking(move || {
-            if let Err(error) = task_files::replace(&file, &routes.encode_to_vec()) {
-                tracing::debug!(%error, "cannot save the routes");
+            if let Err(error) = task_files::replace(&file, &content.encode_to_vec()) {
+                tracing::debug!(%error, file = %file.display(), "cannot save the file");
             }
         }));
     }
 
     /// Returns when nothing is written any more.
-    pub(super) async fn flush(&mut self, state: &State) {
+    pub(super) async fn flush<M: Message + 'static>(&mut self, content: impl Fn() -> M) {
         let flushed = async {
             loop {
                 if let Some(writing) = self.writing.take() {
@@ -74,7 +73,7 @@ impl Saved {
                 if self.due.is_none() {
                     return;
                 }
-                self.write(state);
+                self.write(&content);
             }
         };
         let _ = timeout(DISK_TIMEOUT, flushed).await;

@@ -10,3 +10,5 @@ pub(crate) const ROUTES: &str = "routes.pb";
 pub(crate) const STARTING: &str = "starting";
 /// What ended tasks have added to their services' metrics.
 pub(crate) const LEDGER: &str = "counters.json";
+/// The records of who has called this node's tasks.
+pub(crate) const CALLS: &str = "calls.pb";

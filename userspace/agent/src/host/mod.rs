@@ -1,5 +1,6 @@
-//! The host beneath the tasks: its disk, sockets and shutdown.
+//! The host beneath the tasks: its disk, firewall, sockets and shutdown.
 
+pub(crate) mod docker_user;
 pub(crate) mod eviction;
 pub(crate) mod host_shutdown;
 pub(crate) mod layout;

@@ -247,7 +247,13 @@ impl State {
             memory_bytes: host::used_memory().unwrap_or_default() as f64,
             flow_table_fill: flows.used as f64 / flows.capacity.max(1) as f64,
         };
-        Some(NodeSample { tasks: of_tasks, ingress, drops: drops.collect(), host: Some(host) })
+        Some(NodeSample {
+            tasks: of_tasks,
+            ingress,
+            drops: drops.collect(),
+            host: Some(host),
+            calls: None,
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use shoal_api::Task;
-use shoal_routing::meter::{Meter, PortUse, TaskKey};
+use shoal_routing::meter::{Meter, PortUse, Reason, TaskKey};
 use tokio::sync::watch;
 
 use super::drift::Drift;
@@ -168,8 +168,14 @@ impl MeasuredTasks {
     }
 
     /// The TCP segments that a task has sent until now, or a higher number.
+    ///
+    /// The packets that network policies have refused on this node count as answered, or forbidden
+    /// callers could get a healthy task ejected.
     pub(crate) fn segments(&self, task_id: &str) -> Option<u64> {
-        self.source(task_id)?.segments(self.meter.as_deref())
+        let meter = self.meter.as_deref();
+        let refused = [Reason::PolicyDenied, Reason::PolicyDropped].map(|it| meter?.reason(it));
+        let sent = self.source(task_id)?.segments(meter)?;
+        Some(refused.iter().flatten().fold(sent, |sum, it| sum.wrapping_add(it.packets)))
     }
 
     pub(super) fn source(&self, task_id: &str) -> Option<Arc<Source>> {

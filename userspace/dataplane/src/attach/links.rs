@@ -108,6 +108,9 @@ impl Links {
     /// Loads a group and puts its stages in place, unless that has been done.
     pub(crate) fn require(&mut self, group: Group) -> Result<(), Error> {
         if !self.groups.contains(&group) {
+            // Together, so that the kernel verifies both at the same time.
+            self.programs.load(&Vec::from_iter(group.needs().into_iter().chain([group])))?;
+            group.needs().map_or(Ok(()), |needed| self.require(needed))?;
             self.put_stages_of(group)?;
             self.groups.push(group);
         }

@@ -26,7 +26,7 @@ const CONSTANTS: &str = ".rodata";
 
 /// Programs that are loaded together. A packet reaches those of an optional group only after the
 /// daemon has attached that group's hook or, for `External`, has written a forwarder. For
-/// `Cookies`, it must have written a key.
+/// `Cookies`, it must have written a key, and for `Policy` a guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Group {
     /// Every node needs these.
@@ -39,17 +39,35 @@ pub(crate) enum Group {
     External,
     /// These answer SYN floods.
     Cookies,
+    /// These apply network policies.
+    Policy,
+    /// These send a packet in a task's name, for the two groups that [need](Self::needs) them.
+    Forwarder,
 }
 
 impl Group {
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Core, Self::Xdp, Self::Overlay, Self::External, Self::Cookies];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Core,
+        Self::Xdp,
+        Self::Overlay,
+        Self::External,
+        Self::Cookies,
+        Self::Policy,
+        Self::Forwarder,
+    ];
+
+    /// Another optional group that its programs call.
+    pub(crate) fn needs(self) -> Option<Self> {
+        matches!(self, Self::External | Self::Policy).then_some(Self::Forwarder)
+    }
 
     pub(crate) fn of_program(name: &str) -> Self {
         let is_named = |stage: &&Stage| stage.programs().iter().any(|(_, it)| *it == name);
         match (name, Stage::ALL.iter().find(is_named)) {
             _ if name == programs::INGRESS_XDP || XDP_STAGES.contains(&name) => Self::Xdp,
             (_, Some(Stage::Challenge | Stage::Admit)) => Self::Cookies,
+            (_, Some(Stage::Guard | Stage::Review | Stage::Permit)) => Self::Policy,
+            (_, Some(Stage::Forwarder)) => Self::Forwarder,
             (programs::OVERLAY_TC, _) | (_, Some(Stage::Overlay)) => Self::Overlay,
             (
                 _,
@@ -57,7 +75,6 @@ impl Group {
                     Stage::ToServer
                     | Stage::Bind
                     | Stage::FromServer
-                    | Stage::Forwarder
                     | Stage::SpliceUp
                     | Stage::SpliceDown,
                 ),

@@ -24,6 +24,7 @@ use tokio::io::unix::AsyncFd;
 const MAP_DELETE_ELEM: libc::c_long = 3;
 const OBJ_GET: libc::c_long = 7;
 const MAP_LOOKUP_BATCH: libc::c_long = 24;
+const MAP_LOOKUP_AND_DELETE_BATCH: libc::c_long = 25;
 const MAP_UPDATE_BATCH: libc::c_long = 26;
 const LINK_DETACH: libc::c_long = 34;
 
@@ -177,6 +178,22 @@ pub(crate) fn read_used<T: Pod + Default + PartialEq>(
 /// takes some tens of milliseconds.
 pub(crate) fn walk_hash<K: Pod + Default, V: Pod + Default>(
     map: BorrowedFd<'_>,
+    seen: impl FnMut(&[K], &[V]),
+) -> io::Result<()> {
+    in_batches(MAP_LOOKUP_BATCH, map, seen)
+}
+
+/// The same, and removes each entry as it is read.
+pub(crate) fn drain_hash<K: Pod + Default, V: Pod + Default>(
+    map: BorrowedFd<'_>,
+    seen: impl FnMut(&[K], &[V]),
+) -> io::Result<()> {
+    in_batches(MAP_LOOKUP_AND_DELETE_BATCH, map, seen)
+}
+
+fn in_batches<K: Pod + Default, V: Pod + Default>(
+    command: libc::c_long,
+    map: BorrowedFd<'_>,
     mut seen: impl FnMut(&[K], &[V]),
 ) -> io::Result<()> {
     // More than a bucket ever holds.
@@ -200,9 +217,8 @@ pub(crate) fn walk_hash<K: Pod + Default, V: Pod + Default>(
         // most `count` keys and values, which the buffers have room for, and 4 bytes to
         // `position`; all outlive the call. Any bytes are a valid `K` and `V`, since they are
         // `Pod`. The caller's map has keys and values of their sizes: aya has checked that.
-        let result = unsafe {
-            libc::syscall(libc::SYS_bpf, MAP_LOOKUP_BATCH, &raw mut attr, size_of::<BatchAttr>())
-        };
+        let result =
+            unsafe { libc::syscall(libc::SYS_bpf, command, &raw mut attr, size_of::<BatchAttr>()) };
         let failed = (result != 0).then(io::Error::last_os_error);
         // The kernel's word for "that was the last one".
         let ended = failed.as_ref().is_some_and(|error| error.raw_os_error() == Some(libc::ENOENT));

@@ -13,6 +13,7 @@ use shoal_routing::keys::address_bytes;
 
 use crate::bpf_maps::endpoint_cache::EndpointCache;
 use crate::bpf_maps::forwarders::Forwarders;
+use crate::bpf_maps::guards::{GuardTable, flagged, key_of};
 use crate::bpf_maps::inner_maps::GrowingHash;
 use crate::bpf_maps::maps::{failed, gone, io_failed, open_in, remove};
 use crate::error::Error;
@@ -24,6 +25,9 @@ pub(crate) struct EndpointTables {
     connections: PerCpuHashMap<MapData, TaskKey, Connections>,
     published: GrowingHash<u64, Published>,
     pub(crate) forwarders: Forwarders,
+    pub(crate) guards: GuardTable,
+    /// Whether the flags of all endpoints are known to agree with their guards.
+    pub(crate) has_checked_flags: bool,
 }
 
 /// Key of a task in `ENDPOINTS`.
@@ -40,10 +44,19 @@ impl EndpointTables {
             connections: open_in(pins, maps::CONNECTIONS)?,
             published: GrowingHash::take_over(pins, maps::PUBLISHED)?,
             forwarders: Forwarders::open(pins)?,
+            guards: GuardTable::open(pins)?,
+            has_checked_flags: false,
         })
     }
 
+    /// Writes an endpoint, with the flag for its guard if it has one.
     pub(crate) fn put_endpoint(&mut self, mac: Mac, endpoint: Endpoint) -> Result<(), Error> {
+        let is_guarded = self.guards.prepare(key_of(mac, &endpoint))?;
+        self.write_endpoint(mac, flagged(endpoint, is_guarded))
+    }
+
+    /// Writes an endpoint as it is.
+    pub(crate) fn write_endpoint(&mut self, mac: Mac, endpoint: Endpoint) -> Result<(), Error> {
         let key = endpoint_key(mac);
         self.endpoint_cache.remove(mac)?;
         self.endpoints.insert(&key, &endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
@@ -73,7 +86,8 @@ impl EndpointTables {
     }
 
     pub(crate) fn drop_endpoint(&mut self, mac: Mac) -> Result<(), Error> {
-        if let Ok(Endpoint { vni, address, .. }) = self.endpoints.get(&endpoint_key(mac), 0) {
+        if let Some(endpoint @ Endpoint { vni, address, .. }) = self.endpoint(mac) {
+            self.guards.set_namespace(key_of(mac, &endpoint), None)?;
             gone(self.connections.remove(&TaskKey::new(vni, &address)), maps::CONNECTIONS)?;
         }
         self.endpoint_cache.remove(mac)?;
@@ -130,7 +144,7 @@ impl EndpointTables {
         let mut adopted = 0;
         for (key, endpoint) in old.iter().filter_map(Result::ok) {
             if right(&endpoint) && self.endpoints.get(&key, 0).is_err() {
-                self.endpoints.insert(&key, &endpoint, 0).map_err(failed(maps::ENDPOINTS))?;
+                self.put_endpoint(key.mac, endpoint)?;
                 adopted += 1;
             }
         }

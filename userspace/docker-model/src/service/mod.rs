@@ -99,6 +99,7 @@ impl From<cluster::ServiceSpec> for ServiceSpec {
             // Docker's clients set it by labels.
             autoscale: _,
             balancing: _,
+            policy: _,
         } = spec;
         Self {
             name,
@@ -155,6 +156,7 @@ impl ServiceSpec {
             schedule: stored.and_then(|stored| stored.schedule.clone()),
             autoscale: stored.and_then(|stored| stored.autoscale.clone()),
             balancing: stored.and_then(|stored| stored.balancing.clone()),
+            policy: stored.and_then(|stored| stored.policy.clone()),
         };
         spec.set_reschedule_after_ns(stored.and_then(cluster::ServiceSpec::reschedule_after_ns));
         if let Some(check) = stored.and_then(cluster::ServiceSpec::readiness) {

@@ -35,10 +35,18 @@ impl Kernels {
                 floating,
                 nics,
                 kernel_release,
+                docker_user_rules,
                 ..
             } = &mut report;
-            let lists =
-                [dataplane_pairs, troubles, warnings, silent_nodes, narrow_nodes, lost_nodes];
+            let lists = [
+                dataplane_pairs,
+                troubles,
+                warnings,
+                silent_nodes,
+                narrow_nodes,
+                lost_nodes,
+                docker_user_rules,
+            ];
             let floating =
                 floating.iter_mut().flat_map(|it| [&mut it.ip, &mut it.mac, &mut it.interface]);
             let nics = nics

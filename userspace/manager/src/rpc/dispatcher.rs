@@ -77,7 +77,12 @@ impl Dispatcher for DispatcherRpc {
         match known.await {
             Ok(Some(heartbeat_period_ns)) => {
                 let stamp_orders = shoal_control::stamp_orders(&self.0.view.store(), &caller);
-                Ok(Response::new(HeartbeatResponse { heartbeat_period_ns, stamp_orders }))
+                let sample_period_ns = figures::sample_period_ns(&self.0);
+                Ok(Response::new(HeartbeatResponse {
+                    heartbeat_period_ns,
+                    stamp_orders,
+                    sample_period_ns,
+                }))
             }
             Ok(None) => Err(status::no_session()),
             Err(_dropped) => Err(not_here(&self.0)),

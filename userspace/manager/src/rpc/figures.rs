@@ -28,7 +28,7 @@ pub async fn heard(
     let caller = node_id.clone();
     let hear =
         move |samples: &mut Samples, store: &Store| samples.heard(store, &node_id, sample, wall());
-    let Heard { period, deciding, local_budgets } = with_samples(shared, hear).await?;
+    let Heard { period, deciding, local_budgets, lacks_calls } = with_samples(shared, hear).await?;
     if !deciding.is_empty() {
         let (reply, taken) = tokio::sync::oneshot::channel();
         // If the loop does not take them, the autoscaler counts them as missing.
@@ -38,7 +38,15 @@ pub async fn heard(
         }
     }
     let period_ns = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX);
-    Ok(ReportUsageResponse { period_ns, local_budgets })
+    Ok(ReportUsageResponse { period_ns, local_budgets, lacks_calls })
+}
+
+/// See [`HeartbeatResponse::sample_period_ns`](shoal_api::HeartbeatResponse). A heartbeat does not
+/// wait for the samples: the next one asks again.
+pub fn sample_period_ns(shared: &Shared) -> u64 {
+    let samples = shared.samples.try_lock().ok();
+    let period = samples.and_then(|it| it.watched_period(&shared.view.store(), wall()));
+    period.and_then(|it| it.as_nanos().try_into().ok()).unwrap_or_default()
 }
 
 /// Answers a request for an overview, as the leader.

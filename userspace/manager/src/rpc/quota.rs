@@ -45,8 +45,9 @@ const QUOTAS: [Quota; 12] = [
     Quota { path: "/shoal.v1.Dispatcher/UpdateTaskStatus", calls: 8, bytes: 512 << 10 },
     // `docker compose up` starts all its containers at once.
     Quota { path: "/shoal.v1.Dispatcher/Attach", calls: 256, bytes: 16 << 10 },
-    // An agent reports 4,096 tasks of 150 bytes at most, and 1,000 services.
-    Quota { path: "/shoal.v1.Dispatcher/ReportUsage", calls: 2, bytes: 768 << 10 },
+    // An agent reports 4,096 tasks of 150 bytes at most, 1,000 services, and 4,096 records of
+    // calls of 200 bytes.
+    Quota { path: "/shoal.v1.Dispatcher/ReportUsage", calls: 2, bytes: 2 << 20 },
     // The same tasks and services, with 60 bytes for each.
     Quota { path: "/shoal.v1.Dispatcher/ReportTraffic", calls: 2, bytes: 320 << 10 },
     Quota { path: "/shoal.v1.LogBroker/Listen", calls: 16, bytes: 1 << 10 },

@@ -40,11 +40,14 @@ pub(super) struct Heartbeat {
     pub(super) credentials: Credentials,
     pub(super) obstacles: watch::Receiver<Obstacle>,
     pub(super) engine_warning: watch::Receiver<Option<EngineFault>>,
+    pub(super) docker_user_rules: watch::Receiver<Vec<String>>,
     pub(super) volumes: watch::Receiver<Option<VolumeReport>>,
     pub(super) runtimes: Runtimes,
     pub(super) paths: watch::Receiver<Paths>,
     pub(super) peers: Peers,
     pub(super) restart_notice: watch::Sender<RestartNotice>,
+    /// Gets the time between two samples while somebody watches the cluster.
+    pub(super) sample_period: watch::Sender<Duration>,
 }
 
 impl Heartbeat {
@@ -75,6 +78,7 @@ impl Heartbeat {
                 changed = self.obstacles.changed() => changed,
                 changed = self.paths.changed() => changed,
                 Ok(()) = self.volumes.changed() => Ok(()),
+                Ok(()) = self.docker_user_rules.changed() => Ok(()),
                 changed = encryption.changed() => changed,
                 changed = restart_notice.changed() => changed,
             };
@@ -85,6 +89,7 @@ impl Heartbeat {
             let mut report = reports.borrow_and_update().clone();
             report.encryption.clone_from(&encryption.borrow_and_update());
             self.paths.borrow_and_update().tell(&mut report);
+            report.docker_user_rules.clone_from(&self.docker_user_rules.borrow_and_update());
             if let Some(fault) = *self.engine_warning.borrow() {
                 fault.add_to(&mut report);
             }
@@ -121,8 +126,14 @@ impl Heartbeat {
                     if restarts {
                         self.restart_notice.send_replace(RestartNotice::Heard);
                     }
-                    let HeartbeatResponse { heartbeat_period_ns: wanted, stamp_orders } =
-                        answered.into_inner();
+                    let HeartbeatResponse {
+                        heartbeat_period_ns: wanted,
+                        stamp_orders,
+                        sample_period_ns,
+                    } = answered.into_inner();
+                    if sample_period_ns != 0 {
+                        self.sample_period.send_replace(Duration::from_nanos(sample_period_ns));
+                    }
                     // A slow disk must not delay heartbeats. The next response repeats the orders.
                     if !stamp_orders.is_empty()
                         && stamping.as_ref().is_none_or(JoinHandle::is_finished)

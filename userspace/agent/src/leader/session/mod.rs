@@ -67,6 +67,7 @@ pub(crate) struct Session {
     pub(crate) reverse_tunnel: ReverseTunnel,
     pub(crate) sampler: Sampler,
     pub(crate) volumes: watch::Receiver<Option<shoal_api::VolumeReport>>,
+    pub(crate) docker_user_rules: watch::Receiver<Vec<String>>,
     pub(crate) data_path: DataPath,
     pub(crate) peers: Peers,
     pub(crate) restart_notice: watch::Sender<RestartNotice>,
@@ -201,12 +202,15 @@ impl Session {
         tracing::info!(%addr, session.id = %start.session_id, "session open");
 
         let context = &self.worker.context;
+        let (sample_period, watched) = watch::channel(Duration::MAX);
         let heartbeat = Heartbeat {
+            sample_period,
             dataplane: context.dataplane.clone(),
             reporter: context.reporter.clone(),
             credentials: self.credentials.clone(),
             obstacles: context.obstacles.seen.clone(),
             engine_warning: context.obstacles.warning.clone(),
+            docker_user_rules: self.docker_user_rules.clone(),
             volumes: self.volumes.clone(),
             runtimes: context.runtimes.clone(),
             paths: self.data_path.found.clone(),
@@ -217,7 +221,7 @@ impl Session {
         let mut beats = JoinSet::new();
         beats.spawn(heartbeat.run(client.clone(), start.clone()));
         let reporter = context.reporter.clone();
-        let samples = usage::report(self.sampler.clone(), client.clone());
+        let samples = usage::report(self.sampler.clone(), client.clone(), watched);
         let traffic = usage::report_traffic(
             context.measured.clone(),
             context.dataplane.routes.clone(),

@@ -288,7 +288,7 @@ impl Dispatcher for Service {
         state.issuers.push(request.issuer_digest);
         state.kernels.extend(request.kernel);
         let heartbeat_period_ns = state.told_heartbeat_ms * 1_000_000;
-        Ok(Response::new(HeartbeatResponse { heartbeat_period_ns, stamp_orders: Vec::new() }))
+        Ok(Response::new(HeartbeatResponse { heartbeat_period_ns, ..<_>::default() }))
     }
 
     /// Real managers are asked for it, in `e2e`.
