@@ -31,6 +31,7 @@ mod network;
 mod node;
 mod parse;
 mod partial_file;
+mod policy;
 mod publish;
 mod reference;
 mod secret;
@@ -130,6 +131,9 @@ enum Verb {
     /// Manage the cluster's deny list: clients blocked from all published ports.
     #[command(subcommand)]
     Deny(deny::Verb),
+    /// List network policies, or suggest them from the calls that were seen.
+    #[command(subcommand)]
+    Policy(policy::Verb),
     /// Manage the volumes of all nodes.
     #[command(subcommand)]
     Volume(volume::Verb),
@@ -318,6 +322,7 @@ fn run(cli: Cli, host: HostVerbs) -> anyhow::Result<()> {
             Verb::Network(verb) => network::run(&client, verb).await,
             Verb::Address(verb) => address::run(&client, verb).await,
             Verb::Deny(verb) => deny::run(&client, verb).await,
+            Verb::Policy(verb) => policy::run(&client, verb).await,
             Verb::Volume(verb) => volume::run(&client, verb).await,
             Verb::Image(verb) => image::run(&client, verb).await,
             Verb::Login(args) => login::log_in(&client, args).await,

@@ -10,6 +10,7 @@
     reason = "the crate's documentation covers the daemon's errors"
 )]
 
+pub mod calls;
 mod client;
 pub mod error;
 pub mod events;

@@ -1,9 +1,10 @@
 //! Waits until a stored change has reached the nodes' kernels.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
+use shoal_api::access::hostnames;
 use shoal_api::{Node, NodeState, StatusRequest};
 use tokio::time::{Instant, sleep};
 
@@ -32,5 +33,33 @@ pub async fn unconfirmed<'n>(client: &Client, nodes: &'n [Node]) -> Result<Vec<&
             return Ok(behind.into_values().map(|(node, _)| node).collect());
         }
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Fails if a node that runs tasks of these services does not apply their present network policies.
+///
+/// * `services` - their IDs. With none, the rules are those of the cluster, and concern all nodes.
+///
+/// # Errors
+/// Names those nodes, or is what the daemon answered.
+pub async fn confirm_rules(client: &Client, services: &[&str]) -> Result<()> {
+    let tasks = client.tasks_and_forwarders(services, &[]).await?;
+    let hosts = tasks.iter().filter(|it| !it.state().is_terminal()).map(|it| &it.node_id);
+    let (hosts, mut nodes) = (BTreeSet::from_iter(hosts), client.nodes().await?);
+    // The tasks of a node that is down get no packets, and it is sent the rules when it returns.
+    nodes.retain(|node| hosts.contains(&node.id) && node.state() != NodeState::Down);
+    let (nodes, older): (Vec<_>, Vec<_>) = nodes.into_iter().partition(Node::applies_policies);
+    if let Some(names) = hostnames(&older) {
+        bail!(
+            "the rules are stored, but these nodes run a release that ignores them: {names}. \
+             Upgrade or drain them"
+        );
+    }
+    match hostnames(unconfirmed(client, &nodes).await?) {
+        None => Ok(()),
+        Some(names) => bail!(
+            "the new rules are stored, but these nodes still apply the former ones: {names}. They \
+             follow as soon as they reach a manager; see `shoal doctor`"
+        ),
     }
 }

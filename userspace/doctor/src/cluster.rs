@@ -10,7 +10,7 @@ use shoal_docker_model::human::{ago, ahead};
 use crate::finding::{Area, Finding};
 use crate::local::change_runtime;
 use crate::snapshot::Snapshot;
-use crate::{floods, network, services};
+use crate::{docker_user, floods, network, services};
 
 const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(90 * 24);
 /// Drops that cost clients their connections, and that no filter has asked for.
@@ -36,6 +36,7 @@ pub fn examine(state: &Snapshot) -> Vec<Finding> {
     findings.extend(network::findings(state).into_iter().map(|it| classify(state, it)));
     findings.extend(state.copies.iter().filter_map(|it| volume(state, it, &state.copies)));
     findings.extend(state.progress.iter().filter_map(|it| floods::old_kernel(state, it)));
+    findings.extend(docker_user::findings(state));
     findings.extend(state.overview.drops.iter().filter_map(drops));
     findings.extend(state.services.iter().flat_map(|it| services::examine(state, it)));
     findings

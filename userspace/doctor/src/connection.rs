@@ -4,7 +4,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use shoal_api::{ListSocketsRequest, Node, Predefined, Protocol, Service, Task, address};
+use ipnetwork::IpNetwork;
+use shoal_api::policy::Ports;
+use shoal_api::{
+    ListSocketsRequest, Node, Predefined, Protocol, Service, ServiceSpec, Task, address,
+};
 use shoal_client::Client;
 use shoal_client::error::describe;
 use shoal_client::node::{NodeRuntime, concurrently};
@@ -13,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::finding::{Area, Finding, Severity};
 use crate::network;
+use crate::policy;
 use crate::route::{self, Route, Source, Target};
 use crate::services;
 use crate::snapshot::{Snapshot, is_called};
@@ -29,6 +34,7 @@ pub(crate) async fn examine(
     let of_task = state.services.iter().find(|it| state.tasks(it).any(|it| is_called(it, from)));
     let is_floating = is_floating_ip(state, &to.host);
     let to_node = node_at(state, &to.host);
+    let mut egress = Vec::new();
     let (source, route) = if let (Ok(ip), None) = (address::parse(from), of_task) {
         let source = match to_node.filter(|it| it.is_at(ip) && !is_floating) {
             Some(node) => Source::Host { node: node.hostname().to_owned() },
@@ -40,6 +46,23 @@ pub(crate) async fn examine(
         let is_service = named.is_ok();
         let is_meant = |task: &Task| state.runs(task) && (is_service || is_called(task, from));
         let source = named.or_else(|error| of_task.ok_or(error))?;
+        let is_on_overlay = |ip: &IpAddr| {
+            let overlays = state.networks.iter().filter(|it| it.vni != 0);
+            let mut own = overlays.filter(|it| {
+                source.spec.iter().flat_map(ServiceSpec::networks).any(|on| on.target == it.id)
+            });
+            own.any(|it| {
+                [&it.subnet, &it.subnet6]
+                    .iter()
+                    .any(|it| it.parse::<IpNetwork>().is_ok_and(|it| it.contains(*ip)))
+            })
+        };
+        if let Some(ip) = address::parse(&to.host).ok().filter(|ip| !is_on_overlay(ip)) {
+            match policy::outgoing(state, source, (ip, Ports::single(to.protocol, to.port))) {
+                Ok(passed) => egress = passed,
+                Err(refusal) => return Ok(vec![refusal]),
+            }
+        }
         let route = match address::parse(&to.host).ok().filter(|_| is_floating || to_node.is_some())
         {
             Some(ip) => {
@@ -54,7 +77,7 @@ pub(crate) async fn examine(
                 if let Some(node) = to_node.filter(is_own)
                     && route::published(to, &state.services).is_err()
                 {
-                    return Ok(vec![server_of_host(node, to)]);
+                    return Ok([egress, vec![server_of_host(node, to)]].concat());
                 }
                 route::filtered(&sources, to, &state.services, &client.denied().await?)
             }
@@ -64,8 +87,9 @@ pub(crate) async fn examine(
     };
     let Route { service, port, is_host_mode, mut steps } = match route {
         Ok(route) => route,
-        Err(finding) => return Ok(vec![finding]),
+        Err(finding) => return Ok([egress, vec![finding]].concat()),
     };
+    steps.splice(..0, egress);
     if source.is_none() && to.host != service.name() && to_node.is_none() && !is_floating {
         let message = "it is not a known node or floating IP; assuming that it routes to one";
         steps.push(Area::Name.warning(&to.host, message));

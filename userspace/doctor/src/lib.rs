@@ -8,12 +8,14 @@
 mod cluster;
 mod connection;
 mod diagnose;
+mod docker_user;
 mod finding;
 pub mod firewall;
 pub mod floating;
 mod floods;
 pub mod local;
 mod network;
+mod policy;
 mod route;
 mod services;
 mod snapshot;

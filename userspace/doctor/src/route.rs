@@ -6,12 +6,14 @@ use std::str::FromStr;
 
 use ipnetwork::IpNetwork;
 use shoal_api::external::target_ports;
+use shoal_api::policy::Ports;
 use shoal_api::{
     ExternalBackend, Network, NetworkAttachmentConfig, PortConfig, Protocol, Service, address,
     labels, single_ports, suggest,
 };
 
 use crate::finding::{Area, Finding};
+use crate::policy;
 use crate::snapshot::{Snapshot, is_called};
 
 /// `NAME:PORT`, `IP:PORT` or `[IPv6]:PORT`, with an optional `/udp`.
@@ -105,7 +107,7 @@ pub(crate) fn internal<'s>(
     let steps = vec![
         Area::Name.ok(name, format!("it resolves to service {server}")),
         Area::Network.ok(network.name(), format!("{client} and {server} are attached to it")),
-        Area::Filter.ok("", "none applies on an overlay network"),
+        policy::incoming(services, [from, service], Ports::single(to.protocol, to.port))?,
     ];
     Ok(Route { service, port: to.port.into(), is_host_mode: false, steps })
 }

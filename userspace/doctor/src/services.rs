@@ -20,7 +20,16 @@ pub(crate) fn examine(state: &Snapshot, service: &Service) -> Vec<Finding> {
         return Vec::new();
     }
     let tasks = if service.mode().is_job() { job } else { replicas };
-    let checks = [update, stopped, tasks, running, connections, hidden_clients, floods::ongoing];
+    let checks = [
+        update,
+        stopped,
+        tasks,
+        running,
+        connections,
+        hidden_clients,
+        floods::ongoing,
+        crate::policy::idle_rules,
+    ];
     let mut findings = Vec::from_iter(checks.iter().filter_map(|check| check(state, service)));
     findings.extend(service.servers().iter().filter_map(|it| backend(state, service, &it.address)));
     findings.extend(service.name_problems().map(|problem| {

@@ -1,7 +1,8 @@
 //! The cluster's state, read once for all checks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use ipnetwork::IpNetwork;
 use shoal_api::{
     Address, Cluster, ListNodesResponse, Network, Node, NodeProgress, NodeState, OverviewRequest,
     OverviewResponse, Page, Service, ServiceStatus, Task, VolumeLocation,
@@ -30,6 +31,8 @@ pub struct Snapshot {
     pub(crate) addresses: Vec<Address>,
     pub(crate) copies: Vec<VolumeLocation>,
     pub(crate) overview: OverviewResponse,
+    /// The deny list, which may be large. It is read only if a node has `DOCKER-USER` rules.
+    pub(crate) denied: BTreeSet<IpNetwork>,
     /// Empty unless the tunnel was tested.
     pub(crate) tunnel_failures: Vec<String>,
     /// The time by the leader's clock.
@@ -54,7 +57,9 @@ impl Snapshot {
         page.set_sort(shoal_api::SortKey::Failures);
         let request = OverviewRequest { services: Some(page), ..<_>::default() };
         let overview = client.overview(request).await?;
+        let needs_denied = progress.iter().any(|it| docker_user_rules(it).is_some());
         Ok(Self {
+            denied: if needs_denied { client.denied().await? } else { BTreeSet::new() },
             own_id: client.info().await?.node_id,
             cluster: client.cluster().await?,
             networks: client.networks().await?,
@@ -108,6 +113,11 @@ impl Snapshot {
         self.node(&task.node_id)
             .map_or_else(|| task.name(), |it| format!("{} on {}", task.name(), it.hostname()))
     }
+}
+
+/// The `DOCKER-USER` rules that a node has reported, if it has any.
+pub(crate) fn docker_user_rules(progress: &NodeProgress) -> Option<&[String]> {
+    Some(&progress.kernel.as_ref()?.docker_user_rules[..]).filter(|it| !it.is_empty())
 }
 
 /// Whether a task has this name, hostname or overlay address.

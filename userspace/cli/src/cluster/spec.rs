@@ -9,6 +9,7 @@ use shoal_api::{CaSpec, ClusterSpec, Encrypt, ExternalCa, RaftSpec};
 use shoal_docker_model::human::parse_duration;
 
 use super::pem;
+use crate::service::network_policy::{Rules, egress};
 
 /// What `init` and `update` may set.
 #[derive(clap::Args, Debug, Default)]
@@ -38,6 +39,10 @@ pub struct SpecFlags {
     /// (auto), or always through the tunnel (off) [default of a new cluster: auto].
     #[arg(long, value_name = "auto|off", value_parser = tunnel_bypass)]
     pub tunnel_bypass: Option<bool>,
+    /// What all tasks may call outside their overlay networks, as one ordered list such as
+    /// 'deny 169.254.169.254, all'. A call must also pass its service's --egress [default: all].
+    #[arg(long, value_name = "RULES", value_parser = egress, action = clap::ArgAction::Append)]
+    pub egress: Vec<Rules>,
     /// Agent heartbeat interval. After three missed heartbeats a node is down, or unknown if its
     /// host still responds to other nodes [default: 1s].
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -93,6 +98,11 @@ impl SpecFlags {
         set(self.encrypt.is_some() || self.wireguard_port.is_some());
         spec.tunnel_bypass = self.tunnel_bypass.or(spec.tunnel_bypass);
         set(self.tunnel_bypass.is_some());
+        if !self.egress.is_empty() {
+            let rules = self.egress.iter().flat_map(|it| it.0.clone()).collect();
+            spec.egress = Some(shoal_api::EgressRules { rules });
+            set(true);
+        }
         if let Some(period) = self.dispatcher_heartbeat {
             spec.dispatcher_heartbeat_ns = Some(nanos(period));
             set(true);

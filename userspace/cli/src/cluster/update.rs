@@ -32,7 +32,7 @@ pub struct Args {
     /// Replace every node's WireGuard key.
     #[arg(long)]
     rotate_node_keys: bool,
-    /// Exit immediately instead of waiting for --encrypt or --rotate-node-keys to finish.
+    /// Exit immediately instead of waiting for --egress, --encrypt or --rotate-node-keys to finish.
     #[arg(short, long)]
     detach: bool,
     #[command(flatten)]
@@ -76,6 +76,9 @@ pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
     let was_on = before.spec.is_some_and(|spec| spec.autolock);
     if args.autolock == Some(true) && !was_on {
         say(&key::unlock_text(&unlock_key::fetch(client).await?));
+    }
+    if !args.spec.egress.is_empty() && !args.detach {
+        shoal_client::propagation::confirm_rules(client, &[]).await?;
     }
     if (args.spec.encrypt.is_some() || args.rotate_node_keys) && !args.detach {
         encryption::wait(client, args.rotate_node_keys).await?;

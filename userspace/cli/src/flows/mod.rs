@@ -4,13 +4,14 @@
 //! few seconds, so the command follows tasks that move and daemons that restart.
 
 mod line;
+mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::ensure;
-use futures::stream::{self, LocalBoxStream, SelectAll};
-use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use futures::stream::{LocalBoxStream, SelectAll};
+use futures::{FutureExt as _, StreamExt as _};
 use ipnetwork::IpNetwork;
 use shoal_api::{FlowsRequest, FlowsResponse, InfoResponse, NodeRole, NodeState, escape};
 use shoal_client::Client;
@@ -19,14 +20,12 @@ use shoal_docker_model::resolve::resolve;
 use shoal_terminal::listing::Format;
 use shoal_terminal::output::json_line;
 use shoal_terminal::{say, sentence};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::parse;
 
 /// Between two looks at which nodes have tasks.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// A node responds every second, also without events.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nodes at a time: each takes two connections of the leader.
 const NODES_MAX: usize = 200;
 
@@ -35,7 +34,8 @@ const NODES_MAX: usize = 200;
 #[command(after_help = "Examples:
   shoal flows --service web
   shoal flows --failed --format json
-  shoal flows --client 198.51.100.0/24 --count 20")]
+  shoal flows --client 198.51.100.0/24 --count 20
+  shoal flows --summary --failed")]
 pub struct Args {
     /// Show only connections to this service. Repeatable.
     #[arg(long, value_name = "SERVICE")]
@@ -49,6 +49,10 @@ pub struct Args {
     /// Show only refused and reset connections.
     #[arg(long)]
     failed: bool,
+    /// Print the totals by caller, service and port instead, with what network policies have
+    /// denied, and exit. --service then also matches the caller, and --failed means denied.
+    #[arg(long, conflicts_with_all = ["node", "client", "count"])]
+    summary: bool,
     /// Exit after N events.
     #[arg(short = 'n', long, value_name = "N")]
     count: Option<u64>,
@@ -81,6 +85,9 @@ type Responses<'a> = LocalBoxStream<'a, (String, anyhow::Result<FlowsResponse>)>
 /// # Errors
 /// A name that means nothing, too many nodes, or what the daemon answered at first.
 pub async fn run(client: &Client, args: Args) -> anyhow::Result<()> {
+    if args.summary {
+        return summary::run(client, &args.service, args.failed, &args.format).await;
+    }
     let selection = Selection::new(client, &args).await?;
     let mut names = selection.nodes(client).await?;
     let mut streams: SelectAll<_> = names.keys().map(|id| selection.follow(client, id)).collect();
@@ -229,22 +236,8 @@ impl Selection {
 
     /// What a node logs, up to the first error.
     fn follow<'a>(&'a self, client: &'a Client, node_id: &str) -> Responses<'a> {
-        let id = node_id.to_owned();
-        let opened = async move {
-            NodeRuntime::ready(client, &id, &self.own.node_id).flows(self.request.clone()).await
-        };
-        let id = node_id.to_owned();
-        let responses = stream::unfold(
-            Some(stream::once(opened).try_flatten().boxed_local()),
-            |responses| async {
-                let mut responses = responses?;
-                Some(match timeout(SILENCE_TIMEOUT, responses.next()).await {
-                    Ok(Some(Ok(response))) => (Ok(response), Some(responses)),
-                    Ok(Some(Err(error))) => (Err(error), None),
-                    Ok(None) | Err(_) => (Err(anyhow::anyhow!("the node does not respond")), None),
-                })
-            },
-        );
+        let node = NodeRuntime::ready(client, node_id, &self.own.node_id);
+        let (id, responses) = (node_id.to_owned(), node.follow_flows(self.request.clone()));
         responses.map(move |response| (id.clone(), response)).boxed_local()
     }
 }

@@ -28,6 +28,14 @@ objects! {
         pub autoscale: Option<Autoscale>,
         #[serde(skip_serializing_if = "Option::is_none")]
         pub balancing: Option<Balancing>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub network_policy: Option<NetworkPolicy>,
+    }
+
+    pub struct NetworkPolicy {
+        pub allow: Vec<String>,
+        pub egress: Vec<String>,
+        pub mode: String,
     }
 
     /// The additions to a task template.
@@ -118,6 +126,11 @@ impl From<&ServiceSpec> for ServiceOptions {
                 max_replicas: it.max_replicas,
                 scale_on: it.targets.iter().map(ToString::to_string).collect(),
                 scale_down_delay: nanos(it.scale_down_delay()),
+            }),
+            network_policy: spec.policy.as_ref().map(|it| NetworkPolicy {
+                allow: it.allow.clone(),
+                egress: it.egress.clone(),
+                mode: if it.logs_only { "log" } else { "enforce" }.to_owned(),
             }),
             balancing: spec.balancing.as_ref().map(|it| Balancing {
                 prefer: it.prefer.clone(),

@@ -32,6 +32,7 @@ use shoal_terminal::say;
 use crate::{logs, task};
 
 pub use change::{Change, change};
+pub use flags::network_policy;
 pub use flags::{Wait, WaitPolicy, later::Later};
 pub use ls::{Args as List, run as list};
 pub use rollout::wait_all;

@@ -40,6 +40,14 @@ fn write(out: &mut String, service: &Value, now_ns: u64) -> Result {
     if let Some(policy) = &options.balancing {
         balancing(out, policy)?;
     }
+    if let Some(policy) = &options.network_policy {
+        writeln!(out, "Network Policy:\n Mode:\t\t{}", policy.mode)?;
+        for (name, rules) in [("Allow:\t", &policy.allow), ("Egress:", &policy.egress)] {
+            if !rules.is_empty() {
+                writeln!(out, " {name}\t{}", rules.join(", "))?;
+            }
+        }
+    }
     if let Some(check) = &task_options.readiness {
         readiness(out, check)?;
     }

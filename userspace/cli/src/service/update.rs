@@ -2,12 +2,14 @@
 
 use shoal_api::{Platform, Service, ServiceSpec};
 use shoal_client::Client;
+use shoal_client::propagation::confirm_rules;
 use shoal_client::rollout::Operation;
 use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
 use shoal_client::stack::differences;
 use shoal_terminal::say;
 
 use super::change::{self, Change};
+use super::flags::network_policy::{self, Rules};
 use super::flags::{Flags, Wait, container, lists, task};
 use super::rollout;
 use super::{prepare, warnings};
@@ -47,6 +49,10 @@ struct Edit {
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
         value_name = "true|false", value_parser = parse::truth)]
     force: Option<bool>,
+    /// Replace all rules about who may call the service. See --allow-add for their form.
+    #[arg(long, value_name = "RULES", value_parser = network_policy::allow,
+        conflicts_with_all = ["allow-add", "allow-rm"])]
+    allow: Vec<Rules>,
     #[command(flatten)]
     flags: Flags,
     #[command(flatten)]
@@ -173,8 +179,13 @@ async fn finish(
     let outcome = rollout::wait(client, changed.clone(), operation, wait.begin()).await;
     if outcome.is_err() {
         warnings::of_automatic_rollbacks(client, &[changed]).await;
+        return outcome;
     }
-    outcome
+    let policy = |spec: Option<&ServiceSpec>| spec.and_then(|it| it.policy.clone());
+    if policy(before.as_ref()) == policy(changed.spec.as_ref()) {
+        return Ok(());
+    }
+    confirm_rules(client, &[&changed.id]).await
 }
 
 impl Edit {
@@ -192,6 +203,10 @@ impl Edit {
         }
         if self.force == Some(true) {
             task(spec).force_update += 1;
+        }
+        if !self.allow.is_empty() {
+            spec.edit_policy(|policy| policy.allow.clear());
+            network_policy::edit_allowed(spec, &[], &self.allow);
         }
         self.flags.apply(spec)?;
         self.backends.apply(spec)?;

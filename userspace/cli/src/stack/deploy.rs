@@ -16,6 +16,7 @@ use shoal_api::{
 };
 use shoal_client::Client;
 use shoal_client::preflight::{self, Warning};
+use shoal_client::propagation::confirm_rules;
 use shoal_client::rollout::Awaited;
 use shoal_client::spec::{resolve_files, resolve_networks, set_platforms};
 use shoal_client::stack::carry_over::{carry_over, keep_addresses};
@@ -232,6 +233,7 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
     }
     let policy = wait.begin();
     let mut awaited: Vec<Awaited> = Vec::new();
+    let mut with_rules = Vec::new();
     for mut step in plan.services {
         // What it depends on is written already, for it comes before.
         let (before, others): (Vec<_>, Vec<_>) = awaited
@@ -249,12 +251,17 @@ async fn act(client: &Client, plan: Plan, wait: Wait) -> Result<()> {
             identify(client, &mut step.spec).await?;
         }
         let service = deploy(client, step).await.with_context(|| format!("service {name}"))?;
+        if changed && service.spec.iter().any(|it| it.policy.is_some()) {
+            with_rules.push(service.id.clone());
+        }
         awaited.push(Awaited { service, changed, until_complete });
     }
     if !wait.detach && !service::wait_all(client, awaited, policy).await? {
         eprintln!(
             "Operation continuing in background.\nUse `shoal stack services` to check progress."
         );
+    } else if !wait.detach && !with_rules.is_empty() {
+        confirm_rules(client, &Vec::from_iter(with_rules.iter().map(String::as_str))).await?;
     }
     Ok(())
 }

@@ -35,6 +35,7 @@ pub fn carry_over(old: &ServiceSpec, new: &mut ServiceSpec) {
     new.max_concurrent = new.max_concurrent.or(old.max_concurrent);
     new.schedule.clone_from(&old.schedule);
     new.balancing.clone_from(&old.balancing);
+    new.policy.clone_from(&old.policy);
     new.set_reschedule_after_ns(old.reschedule_after_ns());
     // Also without ports: one that is published later must not be open to everybody.
     let EndpointSpec { ports, port_names, mode, .. } = new.endpoint.take().unwrap_or_default();

@@ -43,6 +43,7 @@ pub fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<&'static str> {
         ("ports", ports(old).unwrap_or_default() != ports(new).unwrap_or_default()),
         ("filters", !old.access().has_filters_of(&new.access())),
         ("load balancing", old.balancing != new.balancing || affinity(old) != affinity(new)),
+        ("network policy", old.policy != new.policy),
         ("autoscaling", old.autoscale != new.autoscale),
         ("schedule", old.schedule != new.schedule),
         ("logging", a.log_driver != b.log_driver),

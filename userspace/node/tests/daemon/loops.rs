@@ -11,7 +11,7 @@ use shoal_tests::needs_root;
 use crate::hosts::{Hosts, until};
 
 /// All that a manager with a task runs for as long as it lives.
-const LOOPS: [&str; 36] = [
+const LOOPS: [&str; 37] = [
     "address",
     "announcer",
     "attached-containers",
@@ -20,6 +20,7 @@ const LOOPS: [&str; 36] = [
     "chronicle",
     "compaction",
     "data-path",
+    "docker-user",
     "engine-api",
     "engine-api-tasks",
     "floating-ips",

@@ -1,5 +1,7 @@
 //! Refused joins: one sentence, and nothing stays of the try.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::net::UnixListener;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -121,17 +123,57 @@ fn a_host_with_rules_in_docker_user_enters_a_cluster_only_once_they_are_acknowle
         hosts.start(host);
     };
     chain("n1", "iptables-nft", "-d 192.0.2.9/32 -j DROP");
-    chain("n2", "ip6tables-legacy", "-d 2001:db8::/32 -j DROP");
+    chain("n2", "ip6tables-legacy", "-s 2001:db8::/32 -j DROP");
     chain("n3", "iptables-nft", "-j RETURN");
-    let enters = |host: &str, command: &[&str], rule: &str| {
+    let (egress, deny) =
+        ("`shoal update --egress 'deny 192.0.2.9, all'`", "`shoal deny add 2001:db8::/32`");
+    let enters = |host: &str, command: &[&str], rule: &str, equivalent: &str| {
         let said = hosts.fails(host, command);
         assert!(said.contains(rule) && said.contains("--ignore-docker-user"), "{said}");
+        assert!(said.contains(equivalent), "{said}");
         hosts.assert_untouched(host);
         hosts.ok(host, &[command, &["--ignore-docker-user"]].concat());
     };
-    enters("n1", &["init"], "-A DOCKER-USER -d 192.0.2.9/32 -j DROP");
+    let script = migrated(&hosts, "n1");
+    assert!(script.contains(egress), "{script}");
+    enters("n1", &["init"], "-A DOCKER-USER -d 192.0.2.9/32 -j DROP", egress);
     let join = ["join", "--token", &hosts.token("n1", "worker"), "10.88.0.1"];
-    enters("n2", &join, "-A DOCKER-USER -d 2001:db8::/32 -j DROP");
+    enters("n2", &join, "-A DOCKER-USER -s 2001:db8::/32 -j DROP", deny);
     // Docker's own rule restricts nothing.
     hosts.ok("n3", &join);
+
+    // The doctor warns about each rule until its equivalent has been run.
+    let doctor = || String::from_utf8(hosts.shoal("n1", &["doctor"]).stdout).unwrap();
+    let said = until("both nodes have reported their rules", || {
+        Some(doctor()).filter(|it| it.contains(egress) && it.contains(deny))
+    });
+    assert!(
+        said.contains("node n1: these rules") && said.contains("node n2: these rules"),
+        "{said}"
+    );
+    hosts.ok("n1", &["update", "--egress", "deny 192.0.2.9, all"]);
+    let said = doctor();
+    assert!(!said.contains("192.0.2.9") && said.contains(deny), "{said}");
+    hosts.ok("n1", &["deny", "add", "2001:db8::/32"]);
+    let said = doctor();
+    assert!(said.contains("its runtime is") && !said.contains("DOCKER-USER"), "{said}");
+}
+
+/// The script that `shoal migrate` writes on a host, for a mock engine with an empty Swarm.
+fn migrated(hosts: &Hosts, host: &str) -> String {
+    let directory = tempfile::tempdir().expect("there is room");
+    let [socket, out] = ["docker.sock", "out"].map(|it| directory.path().join(it));
+    let listener = UnixListener::bind(&socket).expect("the path is free");
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n[]");
+        }
+    });
+    let [socket_arg, out_arg] = [&socket, &out].map(|it| it.to_str().expect("UTF-8"));
+    let mut command = hosts.command(host, &["migrate", "--docker-socket", socket_arg, out_arg]);
+    // Unlike `Hosts::ok`, this runs in the host's network namespace.
+    let output = hosts.lab.output(host, &mut command).expect("it is built");
+    assert!(output.status.success(), "{output:?}");
+    std::fs::read_to_string(out.join("commands.sh")).expect("it was written")
 }

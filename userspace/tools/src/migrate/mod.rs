@@ -3,7 +3,7 @@
 //! It only reads, by the API of a manager's Docker Engine, and writes into a directory. All text
 //! of the old cluster is untrusted: it leaves only through `shoal_api::escape`.
 //!
-//! 1. `swarm` asks the engine.
+//! 1. `swarm` asks the engine, and `docker_user` reads the host's firewall rules for containers.
 //! 2. `names` sorts the services into stacks, and `objects` describes what they refer to.
 //! 3. `stack` makes a file of each stack, with `service`, `container`, `deploy` and `sections`.
 //!    `placeholders` keeps the old name in the templates of a renamed service.
@@ -15,6 +15,7 @@
 
 mod container;
 mod deploy;
+mod docker_user;
 mod fields;
 mod names;
 mod notes;
@@ -47,6 +48,9 @@ pub struct Args {
     /// Output directory; it must not exist yet.
     #[arg(value_name = "DIRECTORY", default_value = "swarm")]
     pub directory: PathBuf,
+    /// The `DOCKER-USER` rules to report instead of this host's.
+    #[arg(skip)]
+    pub docker_user_rules: Option<Vec<String>>,
 }
 
 /// Writes the files.
@@ -56,7 +60,11 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     let shown = args.directory.display();
     let swarm = swarm::read(&args.docker_socket).await?;
-    let (files, notes) = describe(&swarm)?;
+    let rules = match args.docker_user_rules {
+        None => docker_user::read().await,
+        given => given,
+    };
+    let (files, notes) = describe(&swarm, rules.as_deref())?;
     output::write(&args.directory, &files)?;
     for note in notes.lines() {
         eprintln!("{note}");
@@ -69,8 +77,9 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-fn describe(swarm: &Swarm) -> Result<(Vec<File>, Notes)> {
+fn describe(swarm: &Swarm, docker_user_rules: Option<&[String]>) -> Result<(Vec<File>, Notes)> {
     let (mut files, mut notes) = (Vec::new(), Notes::default());
+    docker_user::note(docker_user_rules, &mut notes);
     let stacks = names::stacks(swarm, &mut notes);
     let objects = objects::objects(swarm, &mut files, &mut notes);
     for object in objects.iter().filter(|it| it.owner.is_none()) {

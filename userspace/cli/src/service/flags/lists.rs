@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::str::FromStr as _;
 
 use ipnetwork::IpNetwork;
+use shoal_api::policy::AllowRule;
 use shoal_api::{
     ContainerSpec, Device, EndpointSpec, FileReference, GenericResource, Mount,
     NetworkAttachmentConfig, PlacementPreference, PortConfig, ServiceSpec, TaskSpec, Ulimit,
     deny_list, single_ports, validate,
 };
 
+use super::network_policy::{self, Rules};
 use super::{container, task};
 use crate::parse;
 use crate::publish::{self, Ports};
@@ -62,6 +64,12 @@ impl Removal for PlacementPreference {
 impl Removal for IpNetwork {
     fn described(&self) -> (String, &'static str) {
         (self.to_string(), WHOLE_ENTRY)
+    }
+}
+
+impl Removal for Rules {
+    fn described(&self) -> (String, &'static str) {
+        (self.0.join(","), WHOLE_ENTRY)
     }
 }
 
@@ -180,6 +188,11 @@ lists! {
     /// Repeatable.
     deny_from: "deny-from", "deny-from-add" => IpNetwork, deny_list::network, "NETWORK";
         "deny-from-rm" => IpNetwork, deny_list::network, "NETWORK";
+    /// Let only these callers reach the service on its overlay networks: api:5432, dns:53/udp,
+    /// shop/*:8000-8010 (a whole stack), all:80, or admin (every port). The word none allows
+    /// nobody, and all opens the service again. Repeatable [default: all].
+    allow: "allow", "allow-add" => Rules, network_policy::allow, "RULES";
+        "allow-rm" => Rules, network_policy::allow, "RULES";
     /// Attach the tasks to a network: backend, or name=backend,alias=db.
     networks: "network", "network-add" => NetworkAttachmentConfig, networks::attachment, "NETWORK";
         "network-rm" => String, any, "NETWORK";
@@ -248,6 +261,20 @@ impl Added {
         before: &ServiceSpec,
         now: &ServiceSpec,
     ) -> anyhow::Result<()> {
+        // A rule that stays must not pass for revoked. Repeating a command is no error.
+        for rule in removed.allow.iter().flat_map(|it| &it.0) {
+            let Ok(revoked) = rule.parse::<AllowRule>() else { continue };
+            let mut kept = now.policy().allow_rules().into_iter().flatten();
+            let wider =
+                kept.find(|it| it.caller == revoked.caller && it.ports.covers(revoked.ports));
+            if let Some(wider) =
+                wider.filter(|it| !self.allow.iter().any(|new| new.0.contains(&it.to_string())))
+            {
+                anyhow::bail!(
+                    "--allow-rm {rule} would leave that call allowed by the rule {wider}: replace that rule"
+                );
+            }
+        }
         let (old, new) = (before.access(), now.access());
         for network in removed.allow_from.iter().flat_map(|it| &it.networks) {
             let Some(entry) = new.still_admitting(&old, *network) else { continue };
@@ -292,6 +319,7 @@ impl Added {
         put(&mut spec.labels, &removed.labels, &self.labels);
         self.ports(removed, &mut spec.endpoint);
         self.clients(removed, &mut spec.endpoint);
+        network_policy::edit_allowed(spec, &removed.allow, &self.allow);
         self.container(removed, container(spec), variable);
         let target = |network: &NetworkAttachmentConfig| network.target.clone();
         let networks = self.networks.iter().cloned();

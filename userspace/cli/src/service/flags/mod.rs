@@ -13,6 +13,7 @@ pub mod container;
 pub mod health;
 pub mod later;
 pub mod lists;
+pub mod network_policy;
 pub mod policies;
 pub mod readiness;
 pub mod resources;
@@ -52,6 +53,8 @@ pub struct Flags {
     balancing: balancing::Flags,
     #[command(flatten)]
     readiness: readiness::Flags,
+    #[command(flatten)]
+    network_policy: network_policy::Flags,
     /// Limit new connections and UDP datagrams to published ports, on each node: 5000/s, or none
     /// [default: none].
     #[arg(long, value_name = "RATE", value_parser = shoal_api::rate::parse)]
@@ -209,6 +212,7 @@ impl Flags {
         }
         self.balancing.apply(spec);
         self.readiness.apply(spec);
+        self.network_policy.apply(spec);
         self.schedule.apply(spec);
         self.update.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);

@@ -52,7 +52,8 @@ impl Run {
 pub struct Moved(pub TempDir);
 
 impl Moved {
-    /// * `swarm` - the engine's lists, by the first component of their paths.
+    /// * `swarm` - the engine's lists, by the first component of their paths. `DOCKER-USER` lists
+    ///   the host's rules.
     pub fn of(swarm: Value) -> Self {
         let moved = Self(tempfile::tempdir().unwrap());
         moved.migrate(swarm).unwrap();
@@ -63,9 +64,10 @@ impl Moved {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let sockets = tempfile::tempdir()?;
         let docker_socket = sockets.path().join("docker.sock");
+        let rules = serde_json::from_value(swarm["DOCKER-USER"].clone()).unwrap_or_default();
         runtime.block_on(async {
             tokio::spawn(serve(UnixListener::bind(&docker_socket)?, swarm));
-            run(Args { docker_socket, directory: self.out() }).await
+            run(Args { docker_socket, directory: self.out(), docker_user_rules: Some(rules) }).await
         })
     }
 

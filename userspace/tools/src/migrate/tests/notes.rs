@@ -117,3 +117,17 @@ fn a_label_that_its_command_would_refuse_or_change_has_a_note() {
     ];
     assert_eq!(named.collect::<Vec<_>>(), expected);
 }
+
+#[test]
+fn rules_in_docker_user_have_notes_with_their_equivalent_and_no_command() {
+    let rule = "-A DOCKER-USER -d 192.0.2.9/32 -m comment --comment \"\u{1b}\nexit 1\" -j DROP";
+    let moved = Moved::of(json!({ "DOCKER-USER": [rule] }));
+    let expected = [
+        "DOCKER-USER: this host's rule will not apply to tasks: -A DOCKER-USER -d 192.0.2.9/32 \
+         -m comment --comment \"\\u{1b}\\nexit 1\" -j DROP",
+        "DOCKER-USER: For outbound traffic, run `shoal update --egress 'deny 192.0.2.9, all'`.",
+    ];
+    assert_eq!(moved.notes()[..2], expected);
+    assert_printable(&moved.script());
+    assert!(moved.calls().is_empty());
+}
