@@ -54,6 +54,11 @@ impl<'a> Browser<'a> {
         self.open(url)
     }
 
+    /// Sets the width of the window, in pixels.
+    pub fn resize(&self, width: u32) -> Result<()> {
+        self.call("POST", "/window/rect", &json!({ "width": width, "height": 900 })).map(drop)
+    }
+
     pub fn evaluate(&self, expression: &str) -> Result<Value> {
         let script = json!({ "script": format!("return {expression}"), "args": [] });
         self.call("POST", "/execute/sync", &script)

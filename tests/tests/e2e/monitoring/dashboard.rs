@@ -85,6 +85,8 @@ fn the_page_shows_traffic_a_killed_node_and_markup_as_text() {
     sees(cluster, browser, "[aria-label=Tasks] .figure", |it| {
         it.iter().filter_map(rate).filter(|rate| *rate > 3.0).count() == 3
     });
+    sees(cluster, browser, "[aria-label='Top clients'] .what", containing("10.88.0.100"));
+    sees(cluster, browser, "[aria-label='Top clients'] .caveat", <[String]>::is_empty);
     sees(cluster, browser, ".details dd", containing(MARKUP));
     is_all_text();
     cluster.must(browser.evaluate("location.hash = ''"));
@@ -107,6 +109,81 @@ fn the_page_shows_traffic_a_killed_node_and_markup_as_text() {
 
     drop(dashboard);
     sees(cluster, browser, "[role=alert]", containing("Disconnected"));
+}
+
+/// Whether one of the texts has all of these parts.
+fn one_with(parts: &[&str]) -> impl Fn(&[String]) -> bool {
+    move |texts| texts.iter().any(|text| parts.iter().all(|part| text.contains(part)))
+}
+
+#[test]
+fn the_page_shows_who_calls_whom_and_why_calls_are_refused() {
+    needs_root!();
+    let cluster = &Cluster::up("dy", 1);
+    let ((_dashboard, url), browser) =
+        (serve(cluster), &cluster.must(Browser::start(&cluster.lab)));
+    cluster.must(browser.open(&format!("{url}&view=map")));
+    sees(cluster, browser, ".empty", containing("No service has called another"));
+
+    cluster.shoal(&["network", "create", "back"]);
+    cluster.responders("db", &["--network=back", "--allow=api:80-81"]);
+    let create = |flags: &str, script: &str| {
+        let create = format!("service create -qd --network=back {flags}");
+        let task = [cluster.lab.image_of_tools(), "sh", "-c", script];
+        cluster.shoal(&Vec::from_iter(create.split(' ').chain(task)));
+    };
+    let calling = |urls: &str| format!("while :; do curl -s -m 1 {urls}; sleep 0.3; done");
+    let outside = cluster.lab.addr(CLIENT);
+    create("--name=api --egress=none", &calling(&format!("db db:81 {outside}:81")));
+    create("--name=web --egress=none --policy-mode=log", &calling(&format!("db {outside}:82")));
+    create("--name=idle --replicas=0 --publish=8080:80", "true");
+
+    let (accepted, denied) = (".arrows .arrow:not(.bad, .warn)", ".arrows .bad");
+    sees(cluster, browser, accepted, one_with(&["api → db", "80/tcp", "/s"]));
+    sees(cluster, browser, denied, one_with(&["web → db", "80/tcp", "denied"]));
+    sees(cluster, browser, denied, one_with(&[&format!("api → {outside}"), "81/tcp", "denied"]));
+    sees(cluster, browser, ".arrows .warn", one_with(&["web → ", "82/tcp", "logged"]));
+    sees(cluster, browser, ".stranger .name", |it| it == [outside.to_string()]);
+    sees(cluster, browser, ".calls tr:has(.bad)", one_with(&["webdb80/tcp"]));
+    let places = || {
+        let boxes = "[...document.querySelectorAll('.box rect')].map((it) => it.outerHTML)";
+        cluster.must(browser.evaluate(boxes))
+    };
+    let before = places();
+
+    // By keyboard alone: to the filter, into the map, into a service.
+    cluster.must(browser.press("/db"));
+    sees(cluster, browser, ".box .name", |it| it == ["api", "web", "db"]);
+    cluster.must(browser.press(&String::from_iter([TAB, TAB, TAB, TAB, ENTER])));
+    sees(cluster, browser, "h1", |it| it == ["db"]);
+    sees(cluster, browser, "[aria-label=Callers] li", one_with(&["api", "80/tcp"]));
+    sees(cluster, browser, "[aria-label='Network policy'] code", |it| it == ["api:80-81"]);
+    let refusals = "[aria-label=Refusals] li";
+    sees(cluster, browser, refusals, one_with(&["policy", "from web", "80/tcp"]));
+    sees(cluster, browser, refusals, one_with(&["closed port", "Overlay port 81/tcp"]));
+    let refusals_of_db = cluster.must(browser.texts(refusals));
+
+    cluster.must(browser.evaluate("location.hash = 'service=idle'"));
+    sees(cluster, browser, ".empty", containing("No connection was refused in the last"));
+    assert!(cluster.ask("n1", 8080, 1)[0].is_err());
+    let client = format!("from {outside}");
+    sees(cluster, browser, refusals, one_with(&["no task", "Published port 8080/tcp", &client]));
+
+    // A call that has become allowed is no longer marked, and nothing has moved meanwhile.
+    cluster.must(browser.evaluate("location.hash = 'view=map'"));
+    cluster.shoal(&["service", "update", "--quiet", "--allow-add=web:80", "db"]);
+    sees(cluster, browser, accepted, one_with(&["web → db", "/s"]));
+    assert_eq!(places(), before);
+
+    cluster.must(browser.resize(500));
+    let fits = "[innerWidth, document.documentElement.scrollWidth <= innerWidth]";
+    cluster.wait("the page to fit a narrow window", 10, || {
+        let found = browser.evaluate(fits)?;
+        ensure!(found == json!([500, true]), "{found}");
+        Ok(())
+    });
+    assert_eq!(cluster.must(browser.errors()), json!([]));
+    assert_eq!(refusals_of_db.len(), 2, "a denial is also a closed port: {refusals_of_db:?}");
 }
 
 #[test]

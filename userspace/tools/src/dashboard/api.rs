@@ -1,21 +1,25 @@
 //! What the dashboard's page may read. None of it has a secret, a variable or a command line.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use shoal_api::{
-    LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page, SortKey, Task,
-    Words as _, escape,
+    CallsRequest, LogMessage, LogOptions, LogSelector, LogStream, OverviewRequest, Page,
+    Predefined, Service, SortKey, Task, Words as _, escape, policy,
 };
 use shoal_client::Client;
 use shoal_client::logs::Logs;
+use shoal_client::stack::differences::differences;
 use shoal_docker_model::human::rfc3339;
 use shoal_doctor::{Finding, Severity, examine, settled};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout_at};
 
+use super::calls;
 use super::events::{self, Events};
+use super::flows::Flows;
 use crate::overview;
 
 /// Rows of one list, tasks of one node, and points of a row's history.
@@ -32,19 +36,31 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 /// took, within these limits.
 const FINDINGS_FACTOR: u32 = 10;
 const FINDINGS_FOR: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
+/// A node whose last report of calls is older than this is late. Idle nodes report every 10 s, and
+/// those with many tasks every 15 s.
+const LATE_AFTER_NS: u64 = 30_000_000_000;
 
 type Query = BTreeMap<String, String>;
 
 pub struct Api {
     client: Client,
     events: watch::Receiver<Events>,
+    flows: Flows,
+    /// The leader's clock at its last response, which may differ from this host's.
+    leader_time_ns: AtomicU64,
     /// With the time until which they are used.
     findings: Mutex<Option<(Instant, Value)>>,
 }
 
 impl Api {
     pub fn start(client: Client) -> Self {
-        Self { events: events::follow(client.clone()), client, findings: Mutex::default() }
+        Self {
+            events: events::follow(client.clone()),
+            flows: Flows::new(client.clone()),
+            client,
+            leader_time_ns: AtomicU64::default(),
+            findings: Mutex::default(),
+        }
     }
 
     /// `None` if there is no such call.
@@ -71,18 +87,47 @@ impl Api {
                 filter: of("filter"),
             })
         };
+        let service = self.service(text("service")).await?;
+        let calls = query.contains_key("calls").then(|| CallsRequest {
+            services: service.iter().map(|it| it.name().to_owned()).collect(),
+            limit: 0,
+            reported_after_ns: self
+                .leader_time_ns
+                .load(Ordering::Relaxed)
+                .saturating_sub(LATE_AFTER_NS),
+        });
         let request = OverviewRequest {
-            service_id: text("service"),
+            service_id: service.as_ref().map_or_else(|| text("service"), |it| it.id.clone()),
             node_id: text("node"),
             services: page("services"),
             nodes: page("nodes"),
             tasks: page("tasks"),
             tasks_per_node: TASKS_PER_NODE,
             points_per_service: POINTS_PER_SERVICE,
+            calls,
         };
-        let mut document = overview::cluster(&self.client.overview(request).await?);
+        let response = self.client.overview(request).await?;
+        self.leader_time_ns.store(response.time_ns, Ordering::Relaxed);
+        let mut document = overview::cluster(&response);
         document["Events"] = self.events.borrow().iter().cloned().collect();
+        let only_denied = text("calls.denied") == "true";
+        let filter = calls::Filter { name: text("calls.filter"), only_denied };
+        document["Calls"] = json!(response.calls.map(|it| calls::document(&it, &filter)));
+        if let Some(service) = &service {
+            let cluster = self.client.cluster().await?.spec.unwrap_or_default();
+            let specs = service.previous_spec.as_ref().zip(service.spec.as_ref());
+            document["Changes"] = json!(specs.map(|(old, new)| differences(old, new)));
+            document["Policy"] = network_policy(service, cluster.egress());
+            document["Flows"] = self.flows.of(service);
+        }
         Ok(document)
+    }
+
+    /// The service with this ID or name. Records of calls have only names.
+    async fn service(&self, word: String) -> anyhow::Result<Option<Service>> {
+        let words = Vec::from_iter((!word.is_empty()).then(|| word.clone()));
+        let meant = self.client.meant::<Service>(words).await?.into_iter();
+        Ok(meant.filter(|it| it.id == word || it.name() == word).min_by_key(|it| it.id != word))
     }
 
     async fn findings(&self) -> anyhow::Result<Value> {
@@ -136,6 +181,20 @@ impl Api {
         let lines: Value = lines.into_iter().map(|(_, line)| line).collect();
         Ok(json!({ "Lines": lines, "Warning": escape::truncated(&warning, LINE_BYTES) }))
     }
+}
+
+/// The rules that apply to a service. A list that restricts nothing is null.
+fn network_policy(service: &Service, of_cluster: &[String]) -> Value {
+    let list = |rules: &[String]| policy::restricts(rules).then(|| json!(rules));
+    json!(service.spec.as_ref().map(|spec| {
+        let is_on_host = spec.predefined_network() == Some(Predefined::Host);
+        json!({
+            "Allow": list(&spec.policy().allow),
+            "Egress": list(&spec.policy().egress),
+            "ClusterEgress": list(of_cluster).filter(|_| !is_on_host),
+            "LogsOnly": spec.policy().logs_only,
+        })
+    }))
 }
 
 fn finding(finding: &Finding) -> Value {

@@ -4,8 +4,11 @@
 //! whoever has the address that it prints may look. The page is the plain files of `page`.
 
 mod api;
+mod calls;
 mod events;
+mod flows;
 mod guard;
+mod tally;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -49,7 +52,8 @@ const FILES: &[(&str, &str, &str)] = files! {
     "text/html; charset=utf-8": "index.html";
     "text/css; charset=utf-8": "style.css";
     "image/svg+xml": "icon.svg";
-    "text/javascript; charset=utf-8": "app.js", "charts.js", "dom.js", "format.js", "parts.js", "views.js";
+    "text/javascript; charset=utf-8": "app.js", "calls.js", "charts.js", "dom.js", "flows.js",
+        "format.js", "layout.js", "map.js", "parts.js", "views.js";
 };
 
 /// Flags of `shoal dashboard`.

@@ -1,5 +1,6 @@
 // Asks the server for what the address names, and draws it.
 
+import { withTones } from './calls.js';
 import { h, render } from './dom.js';
 import * as show from './format.js';
 import { code, link } from './parts.js';
@@ -91,6 +92,7 @@ async function poll() {
   const view = viewOf(state.route);
   try {
     const data = await ask(`overview?${new URLSearchParams(view.query(state.route))}`, signal);
+    data.Calls = withTones(data.Calls, state.data?.Calls);
     Object.assign(state, { data: withHistory(data, state.data?.History), wasLive: true, failure: null });
     askExtra(view.extra?.(data));
   } catch (failure) {

@@ -1,8 +1,11 @@
 // Each view says what it asks the server for, and draws the response.
 
+import * as calls from './calls.js';
 import { bar, fan, sparkline } from './charts.js';
 import { h } from './dom.js';
+import * as flows from './flows.js';
 import * as show from './format.js';
+import { map } from './map.js';
 import * as part from './parts.js';
 
 const { CARDS, ROWS, badge, code, empty, link, panel } = part;
@@ -84,7 +87,7 @@ function traffic(service, data) {
   const sources = ingress.map((it) => ({ key: it.ID, name: it.Name, weight: it.IngressPackets,
     figure: show.bits(it.IngressBytes), note: `${show.count(it.IngressPackets)} packets/s` }));
   if (!sources.length) {
-    sources.push(service.Ports ? { name: service.Ports, note: 'no traffic now' }
+    sources.push(service.Ports ? { name: service.Ports, note: 'no traffic to tasks' }
       : { name: 'Overlay networks', note: 'no published port', weight: service.Usage?.Rate });
   }
   const sinks = data.Tasks.slice(0, ENDS).map(({ ID, Name, Node, State, Usage, Outdated }) => ({
@@ -94,6 +97,7 @@ function traffic(service, data) {
     weight: Usage && (service.Usage?.Rate ? Usage.Rate + Usage.Refused : Usage.ReceivedBytes + Usage.SentBytes),
     tone: State === 'lost' || Usage?.Failures > 0 ? 'bad' : Outdated && 'old',
   }));
+  if (!data.Matching.Tasks) sinks.push({ name: 'No task' });
   const isCut = ingress.length === ENDS || data.Matching.Tasks > ENDS;
   return panel('Traffic', h('span.note', isCut ? `The ${ENDS} busiest ingress nodes, and the first ${ENDS} tasks of the table`
     : 'From ingress nodes to tasks'), fan(sources, service, sinks));
@@ -106,17 +110,18 @@ function update(service, data) {
     h('div', h('h3', title, h('span.note', `${show.whole(running)} running`)), code(show.image(image)),
       h('div.chips', { class: isOld && 'old' },
         data.Tasks.filter((it) => it.Outdated === isOld).map((it) => part.chip(it, false))));
-  return panel('Update', h('span.note', Message),
+  return panel('Update', h('span.note', [Message, data.Changes?.length && `changes ${data.Changes.join(', ')}`].filter(Boolean).join(' · ')),
     h('div.update', { class: show.hue(service.Name) },
       bar([[old / all, 'old'], [fresh / all, 'new']]),
       side('Old', service.PreviousImage, old, true), side('New', service.Image, fresh, false)));
 }
 
-function details({ Usage, Autoscale, Options, Labels, Mode, Update }) {
+function details({ Usage, Autoscale, Options, Labels, Mode, Update }, changes) {
   const last = Autoscale?.LastScaling;
   const rows = [
     ['Mode', Mode],
     Update && !Update.Unfinished && ['Last update', Update.Message],
+    changes?.length && ['Last changed', changes.join(', ')],
     ['Refused', show.rate(Usage?.Refused)],
     ['Reset by tasks', show.rate(Usage?.TaskResets)],
     ['Reset by clients', show.rate(Usage?.ClientResets)],
@@ -147,11 +152,12 @@ const overview = {
 };
 
 const service = {
-  query: (route) => ({ service: route.service, services: 1, nodes: ENDS, 'nodes.sort': 'ingress', ...listed('tasks', route) }),
+  query: (route) => ({ service: route.service, services: 1, nodes: ENDS, 'nodes.sort': 'ingress', calls: true,
+    ...listed('tasks', route) }),
   extra: (data) => `logs?tasks=${logged(data).map((it) => it.ID)}`,
   draw(route, data, logs) {
     const [it] = data.Services;
-    if (!it) return gone('service');
+    if (!it || !data.Flows) return gone('service');
     const concerns = ({ Actor }) => Actor.ID === it.ID || Object.values(Actor.Attributes).includes(it.ID);
     return [
       h('div.title', h('h1.swatch', { class: show.hue(it.Name) }, it.Name), replicas(it),
@@ -159,9 +165,12 @@ const service = {
       part.tiles(data.Usage, data.History),
       it.Update?.Unfinished && update(it, data),
       traffic(it, data),
+      h('div.pair', flows.refusals(data.Flows, data.Calls, it.Name), it.Ports && flows.clients(data.Flows)),
+      calls.neighbours(data.Calls, it.Name),
+      calls.policy(data.Policy),
       tasks(route, data),
       failures(data).length > 0 && panel('Failed tasks', null, part.events(failures(data))),
-      h('div.pair', details(it), panel('Events', null, part.events(data.Events.filter(concerns).slice(0, 6)))),
+      h('div.pair', details(it, data.Changes), panel('Events', null, part.events(data.Events.filter(concerns).slice(0, 6)))),
       panel('Logs', null, part.logs(logs, logged(data))),
     ];
   },
@@ -182,6 +191,24 @@ const node = {
   },
 };
 
+const serviceMap = {
+  query: ({ filter = '', denied = '' }) => ({ calls: true, 'calls.filter': filter, 'calls.denied': denied }),
+  draw(route, { Calls }) {
+    if (!Calls) return panel('Service map', null, calls.tooOld());
+    const { Records } = Calls;
+    const toggle = h('a.toggle', { href: link({ ...route, denied: !route.denied, offset: 0 }), 'aria-current': Boolean(route.denied) && 'true' },
+      'Only denials');
+    const none = route.filter ? 'No call matches the filter.' : route.denied ? 'No call has been denied or logged.'
+      : 'No service has called another on an overlay network yet.';
+    const isPastEnd = route.offset >= Records.length;
+    return [
+      panel('Service map', [h('span.note', calls.since(Calls)), toggle, part.filter(route, 'by name')],
+        calls.gaps(Calls), Records.length ? map(Records) : empty(none)),
+      Records.length > 0 && (isPastEnd ? panel('Calls', null, noRows(route, 'call', Records.length)) : calls.table(route, Calls)),
+    ];
+  },
+};
+
 const events = {
   query: () => ({}),
   draw: (_, data) => panel('Events', null, part.events(data.Events)),
@@ -196,7 +223,7 @@ const health = {
     findings?.Encryption && panel('WireGuard peers of this node', code('shoal info'), part.peers(findings.Encryption))),
 };
 
-export const TABS = new Map([['overview', overview], ['events', events], ['health', health]]);
+export const TABS = new Map([['overview', overview], ['map', serviceMap], ['events', events], ['health', health]]);
 
 export function viewOf(route) {
   return route.service ? service : route.node ? node : TABS.get(route.view) ?? overview;
