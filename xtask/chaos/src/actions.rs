@@ -1,5 +1,6 @@
 //! Performs a step: commands through the CLI, and faults through the lab.
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,6 +15,7 @@ use shoal_tests::lab::wait_for;
 use crate::cluster::{Cluster, Operator};
 use crate::plan::{Action, Feature, Host, Service, Step};
 use crate::plant;
+use crate::rules::Admitted;
 
 /// None of the clients.
 const BANNED: &str = "203.0.113.7/32";
@@ -24,7 +26,9 @@ const EJECTION: Duration = Duration::from_secs(3);
 struct Performer<'a> {
     cluster: &'a Cluster,
     operator: Operator<'a>,
+    step: &'a Step,
     sidelined: Option<Task>,
+    policy_changes: RefCell<&'a mut Vec<PolicyChange>>,
 }
 
 /// When a step's faults happened.
@@ -36,13 +40,25 @@ pub struct Times {
     pub ended: Option<Instant>,
     /// The ID of the task that is drained or frozen.
     pub sidelined: Option<String>,
+    pub policy_changes: Vec<PolicyChange>,
+}
+
+/// A command that has changed the policy of `web`, or has tried to.
+#[derive(Clone)]
+pub struct PolicyChange {
+    pub admitted: Admitted,
+    pub command: Range<Instant>,
+    /// Whether the command has waited until the kernels had the change.
+    pub is_confirmed: bool,
 }
 
 pub fn perform(cluster: &Cluster, step: &Step, times: &mut Times) -> Result<()> {
     let sidelines = step.has(|it| matches!(it, Action::DrainTask | Action::FreezeTask));
     let sidelined = sidelines.then(|| cluster.process(Service::Web)).transpose()?;
     times.sidelined = sidelined.as_ref().map(|task| task.id.clone());
-    let performer = Performer { cluster, operator: cluster.operator(Some(step)), sidelined };
+    let (operator, policy_changes) =
+        (cluster.operator(Some(step)), RefCell::new(&mut times.policy_changes));
+    let performer = Performer { cluster, operator, step, sidelined, policy_changes };
     for action in &step.actions {
         let start = Instant::now();
         performer.begin(*action).with_context(|| format!("cannot begin `{action}`"))?;
@@ -100,6 +116,10 @@ impl Performer<'_> {
             Action::DrainTask => self.command_task("drain"),
             Action::FreezeTask => self.signal_task(Signal::SIGSTOP),
             Action::RemoveBackend => self.change_backend("rm"),
+            Action::Policy(edit) => {
+                let [flags, _] = cluster.rules().flags(edit);
+                self.change_policy(&flags, Admitted::during(edit), self.step.actions[0] == action)
+            }
             Action::Restart(host) => lab.stop(host.name(), Signal::SIGTERM),
             Action::Kill(host) => lab.kill(host.name()),
             Action::Freeze(host) => self.signal(host, Signal::SIGSTOP),
@@ -126,6 +146,10 @@ impl Performer<'_> {
             Action::DrainTask => self.command_task("resume"),
             Action::FreezeTask => self.signal_task(Signal::SIGCONT),
             Action::RemoveBackend => self.change_backend("add"),
+            Action::Policy(edit) => {
+                let [_, flags] = self.cluster.rules().flags(edit);
+                self.change_policy(&flags, Admitted::USUALLY, self.step.actions == [action])
+            }
             Action::Restart(host) | Action::Kill(host) => lab.start(host.name()),
             Action::Freeze(host) => self.signal(host, Signal::SIGCONT),
             Action::Skew(host) => lab.kill(host.name()).and_then(|()| lab.start(host.name())),
@@ -169,6 +193,17 @@ impl Performer<'_> {
     fn ban(&self, verb: &str) -> Result<()> {
         let flags = format!("--deny-from-{verb} {BANNED}");
         [Service::Web, Service::Db].into_iter().try_for_each(|it| self.update(it, &flags))
+    }
+
+    /// * `is_settled` - no other action has begun, so the command can wait for the nodes.
+    fn change_policy(&self, flags: &str, admitted: Admitted, is_settled: bool) -> Result<()> {
+        let start = Instant::now();
+        let is_confirmed =
+            is_settled && self.operator.ask(&format!("service update {flags} web")).is_ok();
+        let outcome = if is_confirmed { Ok(()) } else { self.update(Service::Web, flags) };
+        let command = start..Instant::now();
+        self.policy_changes.borrow_mut().push(PolicyChange { admitted, command, is_confirmed });
+        outcome
     }
 
     fn change_backend(&self, verb: &str) -> Result<()> {

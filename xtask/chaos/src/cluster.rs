@@ -16,7 +16,8 @@ use shoal_tests::lab::underlay::Underlay;
 use shoal_tests::lab::{CLIENT, Lab, ROUTER, roots, tasks, wait_for};
 use shoal_tests::real_time;
 
-use crate::plan::{Feature, Host, Service, Step, value};
+use crate::plan::{Caller, Feature, Host, Service, Step, join, value};
+use crate::rules::Rules;
 use crate::server::{BUSY, EXTERNAL, EXTERNAL_PORTS, PROXIED};
 
 /// The clients' addresses, in both families. They exist only on the lab's client host.
@@ -104,6 +105,10 @@ impl Cluster {
         self.features.contains(&feature)
     }
 
+    pub fn rules(&self) -> Rules<'_> {
+        Rules(&self.features)
+    }
+
     /// Forms the cluster, without services.
     pub fn form(&self) -> Result<()> {
         let gateways = self.lab.addrs(CLIENT).into_iter().cycle();
@@ -141,13 +146,23 @@ impl Cluster {
         [Service::Web, Service::Db, Service::Edge]
             .into_iter()
             .chain(self.has(Feature::External).then_some(Service::Legacy))
-            .try_for_each(|it| operator.create(it))
+            .try_for_each(|it| operator.create(it))?;
+        for caller in self.rules().callers() {
+            let mode = if *caller == Caller::Stranger { "global" } else { "replicated" };
+            operator.run(&format!(
+                "service create -d --name {caller} --network back --mode {mode} {} \
+                 --stop-signal SIGKILL rootfs:/ sleep 1d",
+                self.rules().stack_flag(caller)
+            ))?;
+        }
+        Ok(())
     }
 
     pub fn remove_all(&self) -> Result<()> {
         let operator = self.operator(None);
-        operator
-            .run(&format!("service rm web edge db {}", self.flags(Feature::External, "legacy")))?;
+        let legacy = self.flags(Feature::External, "legacy");
+        let callers = join(self.rules().callers(), " ");
+        operator.run(&format!("service rm web edge db {legacy} {callers}"))?;
         if self.has(Feature::FloatingIp) {
             operator.run("address rm front")?;
         }
@@ -181,10 +196,12 @@ impl Cluster {
                 self.flags(Feature::Filters, &allow),
                 self.flags(Feature::Filters, "--limit-rate 100000/s"),
                 self.flags(Feature::Volumes, "--mount source=cache,target=/var/opt"),
+                self.flags(Feature::Policy, &format!("--allow {}", self.rules().usual())),
             ]
             .join(" "),
             Service::Edge => format!(
-                "--network back --mode global -p mode={mode},published=8081,target=80 {} {}",
+                "--network back --mode global -p mode={mode},published=8081,target=80 {} {} {}",
+                self.rules().stack_flag(service),
                 self.flags(Feature::Filters, &deny),
                 if self.has(Feature::HostPorts) { "" } else { balance }
             ),
@@ -239,7 +256,7 @@ impl Cluster {
     }
 
     /// The process of a service's first task.
-    pub fn process(&self, service: Service) -> Result<tasks::Task> {
+    pub fn process(&self, service: impl std::fmt::Display) -> Result<tasks::Task> {
         let prefix = format!("{service}.");
         let found = self.lab.tasks().into_iter().find(|it| it.name.starts_with(&prefix));
         found.with_context(|| format!("no task of {service} runs"))

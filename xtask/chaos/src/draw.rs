@@ -5,7 +5,10 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::plan::{Action, Feature, Host, Plan, REPLICAS, Service, Step};
+use crate::plan::{Action, Feature, Host, Plan, PolicyEdit, REPLICAS, Service, Step};
+
+/// Sets the stream of policy edits apart, so that they change nothing else that a seed draws.
+const POLICY_STREAM: u64 = 1 << 50;
 
 struct Dice(Xoshiro256PlusPlus);
 
@@ -14,6 +17,7 @@ pub fn plan(seed: u64, length: usize) -> Plan {
     let mut dice = Dice(Xoshiro256PlusPlus::seed_from_u64(seed));
     // Not by the dice, so that the fixed seeds keep their steps, and long runs have both forms.
     let (is_tunnel_only, has_readiness) = (seed % 5 == 2, seed % 7 < 3);
+    let has_policy = seed % 37 > 18;
     let features = Feature::value_variants().iter().copied().filter(|it| it.cloud().is_none());
     let features = features.filter(|it| match it {
         Feature::TunnelOnly => is_tunnel_only,
@@ -27,6 +31,9 @@ pub fn plan(seed: u64, length: usize) -> Plan {
         Feature::ProxyProtocol => seed.is_multiple_of(9),
         Feature::Connections => seed % 23 > 15,
         Feature::Flood => seed % 29 > 20,
+        Feature::Policy => has_policy,
+        Feature::StackRules => has_policy && seed % 8 > 3,
+        Feature::PortRanges => has_policy && seed % 16 < 8,
         _ => dice.0.random(),
     });
     let mut plan = Plan { features: features.collect(), steps: Vec::new() };
@@ -44,6 +51,10 @@ pub fn plan(seed: u64, length: usize) -> Plan {
         plan.features.insert(*cloud);
     }
     plan.steps = (0..length).map(|_| dice.step(&plan)).collect();
+    if has_policy {
+        let mut dice = Dice(Xoshiro256PlusPlus::seed_from_u64(seed ^ POLICY_STREAM));
+        plan.steps.iter_mut().for_each(|step| dice.add_policy_edit(step));
+    }
     plan
 }
 
@@ -84,6 +95,18 @@ impl Dice {
             _ => (vec![self.scale()], 0),
         };
         Step { actions, seconds }
+    }
+
+    /// Most steps get no edit that admits the stranger, because the oracle excuses it meanwhile.
+    fn add_policy_edit(&mut self, step: &mut Step) {
+        let opening = self.pick(&[PolicyEdit::Grant, PolicyEdit::LogOnly, PolicyEdit::Lift]);
+        let edit = self.pick(&[None, None, Some(PolicyEdit::Revoke), Some(opening)]);
+        let is_last: bool = self.0.random();
+        let Some(edit) = edit else { return };
+        step.actions.push(Action::Policy(edit));
+        if !is_last || step.validate().is_err() {
+            step.actions.rotate_right(1);
+        }
     }
 
     fn scale(&mut self) -> Action {

@@ -9,6 +9,7 @@ mod draw;
 mod oracles;
 mod plan;
 mod plant;
+mod rules;
 mod run;
 mod server;
 mod shrink;

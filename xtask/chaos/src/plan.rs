@@ -37,6 +37,9 @@ pub enum Feature {
     ProxyProtocol,
     Connections,
     Flood,
+    Policy,
+    StackRules,
+    PortRanges,
     Aws,
     Gcp,
     Azure,
@@ -47,6 +50,13 @@ impl Feature {
     /// Pairs that the managers refuse.
     pub const CONFLICTS: [[Self; 2]; 2] =
         [[Self::Affinity, Self::Locality], [Self::Canary, Self::Volumes]];
+    /// Pairs whose first needs the second.
+    const NEEDS: [[Self; 2]; 4] = [
+        [Self::ScarcePorts, Self::External],
+        [Self::ProxyProtocol, Self::External],
+        [Self::StackRules, Self::Policy],
+        [Self::PortRanges, Self::Policy],
+    ];
     /// In the order of [`Cloud::ALL`].
     pub const CLOUDS: [Self; 4] = [Self::Aws, Self::Gcp, Self::Azure, Self::Hetzner];
 
@@ -107,6 +117,24 @@ impl Service {
     }
 }
 
+/// A service whose tasks do nothing but call `web` on the overlay network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Caller {
+    /// It has one task, which the policy of `web` allows.
+    Guest,
+    /// It is global, and the policy forbids it.
+    Stranger,
+}
+
+/// A change of the policy of `web`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PolicyEdit {
+    Revoke,
+    Grant,
+    LogOnly,
+    Lift,
+}
+
 /// A guarantee, as observed from outside.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Oracle {
@@ -118,6 +146,7 @@ pub enum Oracle {
     Tasks,
     Rows,
     Access,
+    Policy,
     Balance,
     Status,
     Doctor,
@@ -143,6 +172,7 @@ pub enum Action {
     DrainTask,
     FreezeTask,
     RemoveBackend,
+    Policy(PolicyEdit),
     Restart(Host),
     Kill(Host),
     Freeze(Host),
@@ -169,6 +199,10 @@ pub struct Plan {
 }
 
 impl Action {
+    fn edits_policy(self) -> bool {
+        matches!(self, Self::Policy(_))
+    }
+
     /// The service of which it may replace or stop every task.
     fn subject(self) -> Option<Service> {
         match self {
@@ -224,13 +258,15 @@ impl Step {
     }
 
     /// Refuses actions that need what an earlier one of the step has taken away.
-    fn validate(&self) -> Result<()> {
+    pub fn validate(&self) -> Result<()> {
         let is_away = |step: &Self, host| step.stops_daemon(host) || step.reboots(host);
         for (index, action) in self.actions.iter().enumerate() {
             let (earlier, alone) =
                 (Self { actions: self.actions[..index].into(), seconds: 0 }, Self::from(*action));
             let conflicts = |it: Action| {
-                it == *action || it.subject().is_some() && it.subject() == action.subject()
+                it == *action
+                    || it.edits_policy() && action.edits_policy()
+                    || it.subject().is_some() && it.subject() == action.subject()
             };
             ensure!(!earlier.has(conflicts), "`{action}` conflicts with an earlier action");
             for host in Host::ALL {
@@ -268,10 +304,10 @@ impl Plan {
                 ensure!(!conflicts, "{one} cannot be combined with {other}: leave one out");
             }
         }
-        for feature in [Feature::ScarcePorts, Feature::ProxyProtocol] {
+        for [feature, needed] in Feature::NEEDS {
             ensure!(
-                !self.features.contains(&feature) || self.features.contains(&Feature::External),
-                "the feature `{feature}` needs the feature `external`"
+                !self.features.contains(&feature) || self.features.contains(&needed),
+                "the feature `{feature}` needs the feature `{needed}`"
             );
         }
         for step in &self.steps {
@@ -283,6 +319,11 @@ impl Plan {
                 !step.actions.contains(&Action::RemoveBackend)
                     || self.features.contains(&Feature::External),
                 "the action `remove-backend` needs `--features external`"
+            );
+            ensure!(
+                !step.has(|it| it.edits_policy() || it == Action::Plant(Oracle::Policy))
+                    || self.features.contains(&Feature::Policy),
+                "`{step}` needs `--features policy`"
             );
             let needs_task = |it: Action| {
                 it == Action::KillTask(Service::Legacy) || it.subject() == Some(Service::Legacy)
@@ -303,7 +344,7 @@ macro_rules! display_as_value {
         }
     )*};
 }
-display_as_value!(Feature, Host, Service, Oracle);
+display_as_value!(Feature, Host, Service, Caller, PolicyEdit, Oracle);
 
 pub fn value<T: ValueEnum + Display>(word: &str) -> Result<T> {
     T::from_str(word, false)
@@ -333,6 +374,7 @@ impl Display for Action {
             Self::DrainTask => write!(f, "drain-task"),
             Self::FreezeTask => write!(f, "freeze-task"),
             Self::RemoveBackend => write!(f, "remove-backend"),
+            Self::Policy(edit) => write!(f, "{edit}"),
             Self::Restart(host) => write!(f, "restart {host}"),
             Self::Kill(host) => write!(f, "kill {host}"),
             Self::Freeze(host) => write!(f, "freeze {host}"),
@@ -371,6 +413,7 @@ impl FromStr for Action {
             ["drain-task"] => Self::DrainTask,
             ["freeze-task"] => Self::FreezeTask,
             ["remove-backend"] => Self::RemoveBackend,
+            [word] if let Ok(edit) = value(word) => Self::Policy(edit),
             ["restart", host] => Self::Restart(value(host)?),
             ["kill", host] => Self::Kill(value(host)?),
             ["freeze", host] => Self::Freeze(value(host)?),
@@ -433,6 +476,7 @@ mod tests {
         for (text, cause) in [
             ("blackout + scale 4", "no quorum"),
             ("remove-db + stop-db", "conflicts"),
+            ("grant + lift", "conflicts"),
             ("kill n2 + reboot n2", "stops n2 twice"),
             ("cut n2 for 2s + cut n3 for 3s", "one duration"),
             ("cut n5", "not one of n1, n2, n3, n4"),

@@ -5,12 +5,13 @@ use shoal_tests::lab::CLIENT;
 use shoal_tests::lab::netns::Netns;
 
 use crate::cluster::Cluster;
-use crate::plan::{Oracle, Service};
+use crate::plan::{Oracle, PolicyEdit, Service};
 
 pub fn plant(cluster: &Cluster, oracle: Oracle) -> Result<()> {
     let (lab, operator) = (&cluster.lab, cluster.operator(None));
-    let inside =
-        |service, script: &str| Netns::open(&cluster.process(service)?.netns())?.try_sh(script);
+    let inside = |service: Service, script: &str| {
+        Netns::open(&cluster.process(service)?.netns())?.try_sh(script)
+    };
     let filter = |rule| {
         format!(
             "nft 'table inet planted {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}'"
@@ -29,6 +30,10 @@ pub fn plant(cluster: &Cluster, oracle: Oracle) -> Result<()> {
         Oracle::Tasks => operator.run("service update -d --force web"),
         Oracle::Rows => inside(Service::Db, "redis-cli LPOP rows"),
         Oracle::Access => operator.run("service update --allow-from-add 0.0.0.0/0 db"),
+        Oracle::Policy => {
+            let [grant, _] = cluster.rules().flags(PolicyEdit::Grant);
+            operator.run(&format!("service update {grant} web"))
+        }
         Oracle::Balance => {
             let host = cluster.process(Service::Web)?.host;
             operator.run(&format!("node update --weight 200 {host}"))

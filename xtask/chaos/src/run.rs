@@ -10,12 +10,14 @@ use shoal_tests::lab::{CLIENT, Lab};
 use xtask::shell::{root, target};
 
 use crate::actions::{self, Times};
+use crate::clients::callers::{Callers, Passage};
 use crate::clients::{Clients, Incident, Kind};
 use crate::cluster::{Cluster, Entry, Tasks};
 use crate::oracles::leaks::Inventory;
+use crate::oracles::policy::History;
 use crate::oracles::step::Record;
 use crate::oracles::{Violation, doctor, settled};
-use crate::plan::{Host, Oracle, Plan, Service, Step};
+use crate::plan::{Feature, Host, Oracle, Plan, Service, Step};
 use crate::stalls::Stalls;
 
 /// Of each daemon's log, printed for a step that fails.
@@ -40,6 +42,11 @@ pub struct Outcome {
 struct State {
     clients: Clients,
     tasks: Tasks,
+    /// With the feature `policy`.
+    callers: Option<Callers>,
+    /// Their calls that have got through, and have not been judged yet.
+    passages: Vec<Passage>,
+    policies: History,
 }
 
 impl Runner<'_> {
@@ -66,7 +73,15 @@ impl Runner<'_> {
             .deploy()
             .and_then(|()| settled::settle(cluster, &[]))
             .context("cannot deploy the services")?;
-        let mut state = State { clients: Clients::new(cluster)?, tasks: cluster.tasks() };
+        let callers = cluster.has(Feature::Policy).then(|| Callers::new(cluster)).transpose();
+        let (callers, passages) = callers.context("cannot call web from other tasks")?.unzip();
+        let mut state = State {
+            clients: Clients::new(cluster)?,
+            tasks: cluster.tasks(),
+            callers,
+            passages: passages.unwrap_or_default(),
+            policies: History::default(),
+        };
         let mut outcome = Outcome::default();
         for (number, step) in (1..).zip(steps) {
             eprintln!("{} step {number} of {}: {step}", time_of_day(), steps.len());
@@ -98,15 +113,25 @@ impl Runner<'_> {
 
     /// Performs and judges the last of these steps. Returns the number of responses, too.
     fn step(cluster: &Cluster, state: &mut State, steps: &[Step]) -> (usize, Vec<Violation>) {
-        let State { clients, tasks } = state;
+        let State { clients, tasks, callers, passages, policies } = state;
         let step = steps.last().expect("steps count from 1");
         let (started, mut times) = (Instant::now(), Times::default());
-        let ((settled, log, census), all_clear) = doctor::during(cluster, step, || {
-            clients.during(cluster, || {
-                actions::perform(cluster, step, &mut times)?;
-                settled::settle(cluster, steps)
+        let mut work = || {
+            doctor::during(cluster, step, || {
+                clients.during(cluster, || {
+                    actions::perform(cluster, step, &mut times)?;
+                    settled::settle(cluster, steps)
+                })
             })
-        });
+        };
+        let ((settled, log, census), all_clear) = match callers {
+            Some(callers) => callers.during(cluster, passages, work),
+            None => work(),
+        };
+        policies.add(step, started, &times);
+        let verified = (callers.as_mut().zip(times.ended).filter(|_| settled.is_ok()))
+            .map_or(Ok(()), |(callers, ended)| callers.verify(cluster, ended, passages));
+        let breaches = policies.breaches(&std::mem::take(passages), started);
         let before = &std::mem::replace(tasks, cluster.tasks());
         let record = Record {
             features: &cluster.features,
@@ -126,6 +151,8 @@ impl Runner<'_> {
         );
         let stopped = Service::WITH_TASKS.iter().filter_map(|it| record.stopped(*it));
         violations.extend(stopped.map(|detail| Violation::new(Oracle::Tasks, detail)));
+        violations.extend(breaches.map(|detail| Violation::new(Oracle::Policy, detail)));
+        violations.extend(verified.err().map(|error| Violation::new(Oracle::Policy, error)));
         match settled.and_then(|()| settled::imbalance(cluster)) {
             Ok(uneven) => violations.extend(uneven.map(|it| Violation::new(Oracle::Balance, it))),
             Err(error) => violations.push(Violation::new(Oracle::Status, error)),

@@ -35,7 +35,7 @@ mod fixed {
         let lists =
             plans.iter().map(|it| it["Replay"].as_str().unwrap().split(' ').nth(4).unwrap());
         let features = std::collections::BTreeSet::from_iter(lists.flat_map(|it| it.split(',')));
-        assert_eq!(features.len(), 22, "{features:?}");
+        assert_eq!(features.len(), 25, "{features:?}");
     }
 
     #[test]
@@ -63,7 +63,11 @@ mod planted {
     fn fires(oracle: &str, details: &[&str]) {
         needs_root!();
         let step = format!("plant {oracle} for 2s");
-        let features = if oracle == "moves" { &["--features", "affinity"][..] } else { &[] };
+        let features = match oracle {
+            "moves" => &["--features", "affinity"][..],
+            "policy" => &["--features", "policy"],
+            _ => &[],
+        };
         let (code, results) = chaos(&oracle[..2], &[&["--steps", &step], features].concat());
         assert_eq!(code, Some(1), "{results:?}");
         let failures = results[0]["Failures"].as_array().unwrap();
@@ -95,6 +99,17 @@ mod planted {
         status,
         doctor
     );
+
+    #[test]
+    fn policy() {
+        let details = [
+            "stranger got through by TCP to the virtual IP",
+            "stranger got through by TCP to a task's address",
+            "stranger got through by UDP to the virtual IP",
+            "stranger got through by UDP to a task's address",
+        ];
+        fires("policy", &details);
+    }
 
     #[test]
     fn leaks() {

@@ -1,5 +1,6 @@
 //! The clients, which run during every step and record what goes wrong. They judge nothing.
 
+pub mod callers;
 mod connections;
 mod database;
 mod pressure;

@@ -2,6 +2,7 @@
 
 pub mod doctor;
 pub mod leaks;
+pub mod policy;
 pub mod settled;
 pub mod step;
 

@@ -14,7 +14,7 @@ const EXIT: Duration = Duration::from_millis(200);
 /// For new connections to avoid a failed host. Guarantee 16 has 500 ms, on a machine that is idle.
 const FAILOVER: Duration = Duration::from_secs(2);
 /// For a host to serve again after its link is back or its daemon has started.
-const RECOVERY: Duration = Duration::from_secs(15);
+pub const RECOVERY: Duration = Duration::from_secs(15);
 
 /// By how many replicas the autoscaler may change `web`.
 const AUTOSCALING_RANGE: usize = 2;
