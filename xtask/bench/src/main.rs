@@ -11,7 +11,8 @@
 //! floating IP, and `bench encryption` compares Shoal with plain routing inside WireGuard.
 //! `bench swarm` counts the instructions of exchanges, beside Docker Swarm's own mesh.
 //! `bench builds` compares the daemons of two binaries. `bench ingress` counts the instructions of
-//! an ingress node with an emulated NIC, beside the kernel's balancers.
+//! an ingress node with an emulated NIC, beside the kernel's balancers. `bench policy` compares
+//! exchanges on an overlay network with and without a network policy.
 //!
 //! Absolute figures of a lab mean little: all hosts share the machine's cores. Ratios of one run
 //! mean something.
@@ -34,6 +35,7 @@ mod nics;
 mod overlay;
 mod packet_socket;
 mod peers;
+mod policy;
 mod programs;
 mod raft;
 mod redirect;
@@ -85,6 +87,8 @@ enum What {
     Overlay(overlay::Args),
     /// Questions a second and latency of a task's name server.
     Names(names::Args),
+    /// Exchanges from task to task with a network policy of 1,000 rules, beside those without one.
+    Policy(policy::Args),
     /// Nanoseconds per packet, and packets a second, of each program for the kernel.
     #[command(visible_alias = "packets")]
     Programs {
@@ -130,6 +134,7 @@ fn run(args: Args) -> Result<ExitCode> {
         What::Scale(args) => scale::run(&args),
         What::Overlay(args) => overlay::run(&args),
         What::Names(args) => names::run(&args),
+        What::Policy(args) => policy::run(&args),
         What::Start(args) => start::run(&args),
         What::Swarm(args) => swarm::run(&args),
         What::SwarmGuest { rounds } => swarm::guest::run(rounds).map(|()| ExitCode::SUCCESS),
