@@ -22,6 +22,7 @@ pub mod host;
 pub mod kernel;
 pub mod nspp;
 pub mod packet;
+pub mod policy;
 pub mod rates;
 pub mod search;
 pub mod sizes;
@@ -30,7 +31,7 @@ pub mod world;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use shoal_datapath::abi::{
     Address, Counter, Flow, FlowKey, FragmentKey, HANDSHAKE, Mac, Mark, PROVISIONAL,
@@ -69,8 +70,13 @@ pub struct Context {
     pub next_hop: Option<[Mac; 2]>,
     /// There is no room left before it.
     pub no_headroom: bool,
+    /// The kernel still marks it as encapsulated, and so refuses to resize it.
+    pub fixed_size: bool,
     /// The TCP port on which a server of the host listens.
     pub listener: Option<u16>,
+    /// The client and the server of an established TCP connection there. For an IPv6 packet, their
+    /// addresses are the ones [`beside`](world::beside) these.
+    pub connection: Option<[SocketAddrV4; 2]>,
 }
 
 /// One packet, and what must come of it.
@@ -140,6 +146,8 @@ pub struct Outcome {
     pub bypass: bypass::Tables,
     /// Forwarders and bindings.
     pub external: external::Tables,
+    /// The counts and caches of network policies, if they are watched.
+    pub policy: Option<policy::Noted>,
 }
 
 impl Case {
@@ -174,6 +182,7 @@ impl Case {
             searches: search::Searches::default(),
             bypass: bypass::Tables::default(),
             external: external::Tables::default(),
+            policy: None,
         };
         Self { name, hook, packet, context: Context::default(), world, expected, sought: None }
     }
@@ -482,6 +491,9 @@ impl fmt::Display for Difference<'_> {
         }
         if want.external != got.external {
             writeln!(f, "  {:?},\n  not {:?}", got.external, want.external)?;
+        }
+        if want.policy != got.policy {
+            writeln!(f, "  {:?},\n  not {:?}", got.policy, want.policy)?;
         }
         if want.packet != got.packet {
             writeln!(f, "  {} bytes, {} expected", got.packet.len(), want.packet.len())?;

@@ -218,6 +218,8 @@ pub struct World {
     pub bypass: super::bypass::Tables,
     /// Forwarders and bindings.
     pub external: super::external::Tables,
+    /// Network policies.
+    pub policy: super::policy::Tables,
     /// The second of the node's clock. In the kernel it is always [`NOW`].
     pub now: u32,
     /// Backends by number.
@@ -379,6 +381,7 @@ impl World {
             searches: <_>::default(),
             bypass: <_>::default(),
             external: <_>::default(),
+            policy: <_>::default(),
             now: NOW,
             rings: RINGS.clone(),
             backends: BTreeMap::from([
@@ -446,6 +449,7 @@ impl World {
             searches: <_>::default(),
             bypass: <_>::default(),
             external: <_>::default(),
+            policy: <_>::default(),
             now: NOW,
             rings: BTreeMap::new(),
             backends: BTreeMap::new(),

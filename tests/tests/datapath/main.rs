@@ -1,6 +1,8 @@
 //! The datapath's cases on the library.
 
+mod dice;
 mod model;
+mod policy;
 
 use shoal_datapath::{Reason, Verdict, abi::Stage};
 use shoal_tests::testbed::{Hook, cases, check, host};
@@ -72,7 +74,8 @@ fn a_reason_says_of_itself_whether_packets_are_dropped_for_it() {
     {
         let decided = case.expected.reasons.keys().find(|reason| !reason.is_on_top());
         let reason = decided.expect("every run counts a reason");
-        let is_dropped = case.expected.verdict == Verdict::DROP || reason.is_rejection();
+        let is_replaced = reason.is_rejection() || *reason == Reason::PolicyReset;
+        let is_dropped = case.expected.verdict == Verdict::DROP || is_replaced;
         assert_eq!(reason.is_drop(), is_dropped, "{}: {}", case.name, reason.meaning());
     }
 }

@@ -1,5 +1,9 @@
 //! The datapath's cases through `BPF_PROG_TEST_RUN`: the same verdicts, bytes and counters.
 
+#[path = "../datapath/dice.rs"]
+mod dice;
+#[path = "../datapath/policy/draws.rs"]
+mod draws;
 mod ipsec;
 
 use std::collections::BTreeSet;
@@ -103,6 +107,22 @@ fn l3_tc_does_in_the_kernel_what_it_does_on_the_host() {
 #[test]
 fn decrypted_tc_does_in_the_kernel_what_it_does_on_the_host() {
     check_hook(Hook::DecryptedTc);
+}
+
+#[test]
+fn the_kernel_does_what_random_policies_mean_for_random_packets() {
+    if let Some(why) = kernel::why_not() {
+        eprintln!("SKIPPED: {why}");
+        return;
+    }
+    let mut loaded = LOADED.lock();
+    loaded.placement = Placement::Sets;
+    for draw in (0..12).flat_map(draws::draws) {
+        let outcome = kernel::run(&mut loaded, &draw.case)
+            .unwrap_or_else(|error| panic!("{}: {error:?}", draw.case.name));
+        draw.check(&outcome);
+        check(&[draw.case], |_| outcome.clone());
+    }
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl Case {
         self.has_for(key, is_logged.then_some(Refused).as_slice())
     }
 
-    fn has_for(mut self, key: FlowKey, events: &[ConnectionEvent]) -> Self {
+    pub(super) fn has_for(mut self, key: FlowKey, events: &[ConnectionEvent]) -> Self {
         self.world.watched = Some(Watched { key, timer: 0, logged: u32::MAX, until: NOW + 1 });
         let observed = self.expected.observed.insert(Observed::default());
         for event in events {
@@ -56,7 +56,7 @@ impl Case {
     }
 
     /// The handshake is timed from now on.
-    fn starts_timer(self) -> Self {
+    pub(super) fn starts_timer(self) -> Self {
         self.watch(|watched, observed| observed.timer = timer(&watched.key, 0))
     }
 

@@ -40,7 +40,7 @@ pub fn renamed(case: &Case, how: &str) -> Case {
 }
 
 /// What a case that sends by the VXLAN device does when its packet must be encrypted.
-fn encrypted(mut case: Case) -> Option<Case> {
+pub(super) fn encrypted(mut case: Case) -> Option<Case> {
     let expected = &mut case.expected;
     let (vni, to) = expected.tunnel.filter(|_| expected.verdict == Verdict::redirect(VXLAN))?;
     let (number, _) = case.world.nodes.iter().find(|(_, node)| node.address == bytes(to))?;

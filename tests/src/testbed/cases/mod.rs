@@ -27,6 +27,7 @@ mod names;
 mod other_macs;
 mod overlay;
 mod path_test;
+mod policy;
 mod probes;
 mod rejections;
 mod reply_xdp;
@@ -98,6 +99,7 @@ pub fn all() -> Vec<Case> {
         heartbeats::cases(),
         path_test::cases(),
         external::cases(),
+        policy::cases(),
     ]
     .concat()
 }

@@ -1,11 +1,14 @@
 //! A packet in a vector.
 
+use std::net::SocketAddrV4;
+
 use shoal_datapath::abi::{Address, Config};
 use shoal_datapath::tunnel::outer::overhead;
-use shoal_datapath::wire::ip::{Family, V4, mapped, unmapped};
+use shoal_datapath::wire::ip::{Family, Ip, V4, mapped, unmapped};
 use shoal_datapath::wire::protocol::Protocol;
-use shoal_datapath::{Frame, MacWords, Packet, Rewritable, RouteQuery, Skb, Tunnel};
+use shoal_datapath::{Frame, MacWords, Packet, Rewritable, RouteQuery, Skb, SocketState, Tunnel};
 
+use crate::testbed::policy::OWN_NAMESPACE;
 use crate::testbed::world::{INTERFACE, mac_words};
 use crate::testbed::{Case, Context, Hook};
 
@@ -269,11 +272,27 @@ impl Skb for Buffer {
     }
 
     fn resize(&mut self, bytes: u32) -> bool {
+        if self.context.fixed_size {
+            return false;
+        }
         self.bytes.resize(bytes as usize, 0);
         true
     }
 
     fn has_tcp_socket<F: Family>(&self) -> bool {
         F::parse(self).is_ok_and(|ip| self.context.listener == Some(ip.destination_port))
+    }
+
+    fn has_socket_in<F: Family>(&self, namespace: i32, ip: &Ip<F>, state: SocketState) -> bool {
+        let ends = [(ip.source, ip.source_port), (ip.destination, ip.destination_port)]
+            .map(|(address, port)| SocketAddrV4::new(unmapped(&F::wide(address)).into(), port));
+        let found =
+            if self.context.connection.is_some_and(|it| it == ends || it == [ends[1], ends[0]]) {
+                Some(SocketState::Established)
+            } else {
+                (self.context.listener == Some(ip.destination_port))
+                    .then_some(SocketState::Listening)
+            };
+        namespace == OWN_NAMESPACE && found == Some(state)
     }
 }

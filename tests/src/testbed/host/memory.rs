@@ -15,6 +15,7 @@ use shoal_datapath::abi::{
 use shoal_datapath::bypass::BypassTables;
 use shoal_datapath::conntrack::{
     ConntrackTables,
+    call::{Call, Sighting},
     events::observe,
     state::{Events, Segment},
     table::Lookup,
@@ -26,6 +27,8 @@ use shoal_datapath::lb::deny_bitmap::DenyRow;
 use shoal_datapath::lb::rate_limit::{Admission, meter};
 use shoal_datapath::lb::screening::ScreeningTables;
 use shoal_datapath::node::{Clock, NodeTables, TaskTables};
+use shoal_datapath::policy::calls;
+use shoal_datapath::policy::exchanges::Exchange;
 use shoal_datapath::runs::RunTables;
 use shoal_datapath::search::backend::query_task;
 use shoal_datapath::search::budget::BudgetTables;
@@ -39,6 +42,7 @@ use shoal_datapath::{
     tunnel::TunnelTables, word::Word,
 };
 
+use super::policy::Written;
 use crate::testbed::world::{OTHER_MACS, World};
 use crate::testbed::{bypass, clients, connections, external, rates, search};
 
@@ -79,6 +83,7 @@ pub(super) struct Memory<'w> {
     pub(super) searches: search::Memory,
     pub(super) external: RefCell<external::Tables>,
     pub(super) bypass: bypass::Memory,
+    pub(super) policy: Written,
     pub(super) runs: RefCell<Box<Runs>>,
     pub(super) ceded: RefCell<BTreeSet<Address>>,
     pub(super) probes: RefCell<BTreeMap<u16, u64>>,
@@ -90,7 +95,7 @@ pub(super) struct Memory<'w> {
 }
 
 impl<'w> Memory<'w> {
-    fn spend(&self, lookups: u32, calls: u32) {
+    pub(super) fn spend(&self, lookups: u32, calls: u32) {
         self.cost.update(|[all, other]| [all + lookups, other + calls]);
     }
 
@@ -116,6 +121,7 @@ impl<'w> Memory<'w> {
             searches: search::Memory::new(world.searches.clone(), world.now),
             external: RefCell::new(world.external.clone()),
             bypass: bypass::Memory::new(world.bypass.clone()),
+            policy: Written::new(&world.policy),
             runs: RefCell::new(Box::new(world.all_runs())),
             ceded: RefCell::default(),
             probes: RefCell::default(),
@@ -245,6 +251,20 @@ impl LbTables for Memory<'_> {
     }
 }
 
+impl calls::Steps for Memory<'_> {
+    fn look_up(&self, call: Call, sighting: Sighting) -> Exchange {
+        calls::look_up(self, call, sighting)
+    }
+
+    fn begin(&self, call: Call, sighting: Sighting, exchange: Exchange) -> bool {
+        calls::begin(self, call, sighting, exchange)
+    }
+
+    fn count_begun(&self, call: Call, sighting: Sighting) {
+        calls::count_begun(self, call, sighting);
+    }
+}
+
 impl ConntrackTables for Memory<'_> {
     fn flow(&self, key: &FlowKey) -> Option<&Flow> {
         self.spend(0, 1);
@@ -285,6 +305,11 @@ impl ConntrackTables for Memory<'_> {
     fn observe(&self, key: &FlowKey, flow: &Flow, events: Events) {
         self.spend(0, 1);
         observe(&self.connections, key, flow, events);
+    }
+
+    fn sight(&self, call: Call, sighting: Sighting) {
+        self.spend(0, 1);
+        calls::sight(self, call, sighting);
     }
 
     fn visit(&self, key: &FlowKey, minutes: u16, admits: bool) -> bool {

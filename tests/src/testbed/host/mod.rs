@@ -6,6 +6,7 @@ mod buffer;
 mod external;
 mod memory;
 mod node;
+mod policy;
 #[cfg(test)]
 mod steering;
 
@@ -15,12 +16,13 @@ use std::sync::atomic::AtomicU64;
 use shoal_datapath::abi::{Runs, Stage};
 use shoal_datapath::bypass::context::Context;
 use shoal_datapath::wire::ip::{ETHERTYPE_IPV6, Family, V4, V6, unmapped};
-use shoal_datapath::{Action, Skb as _, Verdict, stages, wire::packet::ethertype};
+use shoal_datapath::{Action, Reason, Skb as _, Verdict, stages, wire::packet::ethertype};
 
 use self::buffer::Buffer;
 pub use self::buffer::{FIRST_PART, SEGMENT};
 use self::memory::Memory;
 pub use self::node::{Clients, Node, Sent};
+use super::policy::Caches;
 use super::world::OTHER_MACS;
 use super::{Case, Hook, Outcome};
 
@@ -32,9 +34,11 @@ pub fn run(case: &Case) -> Outcome {
     let tables = Memory::new(&case.world);
     let mut packet = Buffer::of(case);
     let verdict = run_programs(case.hook, &mut packet, &tables);
+    // A policy judges a frame that has been claimed for its task already.
+    let is_denied = tables.reasons.borrow().contains_key(&Reason::PolicyDenied);
     // Only the kernel's stack behind the VXLAN device would refuse the task's frame.
     assert_eq!(
-        packet.claimed && verdict != Verdict::DROP,
+        packet.claimed && verdict != Verdict::DROP && !is_denied,
         (case.hook == Hook::MeshTc || case.hook == Hook::HostTc && case.context.other_host)
             && verdict.action == Action::Peer,
         "{}: a frame out of a tunnel or the host link is claimed for the task, and no other",
@@ -74,6 +78,7 @@ pub fn run(case: &Case) -> Outcome {
         searches: tables.searches.tables.into_inner(),
         bypass: tables.bypass.finish(),
         external: tables.external.into_inner(),
+        policy: tables.policy.noted(&case.world.policy),
     }
 }
 
@@ -82,6 +87,13 @@ pub fn runs(case: &Case) -> Runs {
     let tables = Memory::new(&case.world);
     run_programs(case.hook, &mut Buffer::of(case), &tables);
     *tables.runs.into_inner()
+}
+
+/// The caches of network policies after a case.
+pub fn caches(case: &Case) -> Caches {
+    let tables = Memory::new(&case.world);
+    run_programs(case.hook, &mut Buffer::of(case), &tables);
+    tables.policy.caches.into_inner()
 }
 
 /// The stage that a case's hook leaves its packet to.

@@ -85,6 +85,7 @@ impl Loaded {
         clients::fill(&mut self.ebpf, world)?;
         self.fill_array(maps::SEARCH_BUDGETS, &old.searches.budgets, &world.searches.budgets)?;
         self.fill_array(maps::UNANSWERED, &old.searches.unanswered, &world.searches.unanswered)?;
+        self.fill_policy(&old.policy, &world.policy)?;
         self.fill_rings::<RING_SIZE>(maps::RINGS, &old, world)?;
         self.fill_rings::<BIG_RING_SIZE>(maps::BIG_RINGS, &old, world)?;
         self.clear_counters(services(&old).chain(services(world)))
@@ -146,7 +147,7 @@ impl Loaded {
         gone.map_or(Ok(()), |service| bail!("the ring of service {service} cannot go"))
     }
 
-    fn fill_array<V: aya::Pod + Default>(
+    pub(super) fn fill_array<V: aya::Pod + Default>(
         &mut self,
         name: &str,
         old: &BTreeMap<u32, V>,
@@ -162,7 +163,7 @@ impl Loaded {
         Ok(())
     }
 
-    fn fill_hash<K: aya::Pod, V: aya::Pod>(
+    pub(super) fn fill_hash<K: aya::Pod, V: aya::Pod>(
         &mut self,
         name: &str,
         new: impl Iterator<Item = (K, V)>,

@@ -5,7 +5,9 @@ mod external;
 mod fill;
 mod inner;
 mod outcome;
+mod policy;
 mod runs;
+mod sockets;
 mod test_run;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +26,8 @@ use super::flow_maps::Placement;
 use super::world::{NOW, World};
 use super::{Case, Hook, Outcome};
 
-use test_run::{run_beside_listener, run_tc, run_xdp};
+use sockets::with_sockets;
+use test_run::{run_tc, run_xdp};
 
 /// Hash maps that get [`SHRUNK_ENTRIES`] when the flow table has no more than that. Each case
 /// iterates over their keys, which makes the kernel scan every empty bucket.
@@ -248,10 +251,11 @@ const PAGE: usize = 4096;
 
 /// Whether the kernel takes the case's packet at all: in TC it wants an IP frame to have a whole IP
 /// header (XDP's cases have those cuts) and to fit a page with what the kernel keeps there. In XDP,
-/// Linux before 6.8 leaves no more than 32 bytes to metadata.
+/// Linux before 6.8 leaves no more than 32 bytes to metadata. A test run cannot mark a packet as
+/// encapsulated.
 pub fn takes(case: &Case) -> bool {
     let small = KernelVersion::current().is_ok_and(|here| here < KernelVersion::new(6, 8, 0));
-    if case.context.no_headroom && small {
+    if case.context.no_headroom && small || case.context.fixed_size {
         return false;
     }
     let short = match case.packet.get(12..14) {
@@ -288,6 +292,7 @@ pub fn here(mut case: Case) -> Case {
 /// What the kernel refuses: a load, a map, the run itself.
 pub fn run(loaded: &mut Loaded, case: &Case) -> Result<Outcome> {
     loaded.fill(&case.world)?;
+    let caches = loaded.begin_policy(case)?;
     let run = match case.hook {
         Hook::IngressXdp => {
             loaded.fill_runs(case)?;
@@ -295,12 +300,13 @@ pub fn run(loaded: &mut Loaded, case: &Case) -> Result<Outcome> {
             loaded.check_runs(case)?;
             run
         }
-        hook => match case.context.listener {
-            Some(port) => run_beside_listener(loaded.tc(hook)?, case, port)?,
-            None => run_tc(loaded.tc(hook)?, case)?,
-        },
+        hook => {
+            let program = loaded.tc(hook)?;
+            with_sockets(case, || run_tc(program, case))?
+        }
     };
-    loaded.outcome(case, run)
+    let policy = caches.map(|on_host| loaded.take_policy(case, &on_host)).transpose()?;
+    loaded.outcome(case, run, policy)
 }
 
 /// Numbers of the rings that any frontend or address stands for.

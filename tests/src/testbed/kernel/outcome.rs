@@ -12,6 +12,7 @@ use shoal_datapath::abi::{
 
 use super::Loaded;
 use super::test_run::Run;
+use crate::testbed::policy::Noted;
 use crate::testbed::search::Searches;
 use crate::testbed::world::{OTHER_MACS, bytes};
 use crate::testbed::{Case, Outcome, clients, connections, flow_maps, rates};
@@ -29,7 +30,12 @@ impl Loaded {
         Ok(Reason::ALL.iter().filter_map(|reason| Some((*reason, of(*reason)?))).collect())
     }
 
-    pub(super) fn outcome(&mut self, case: &Case, run: Run) -> Result<Outcome> {
+    pub(super) fn outcome(
+        &mut self,
+        case: &Case,
+        run: Run,
+        policy: Option<Noted>,
+    ) -> Result<Outcome> {
         let reasons = self.reasons()?;
         let mut services = BTreeMap::new();
         for service in super::services(&case.world) {
@@ -72,6 +78,7 @@ impl Loaded {
             searches: self.take_searches(case)?,
             external: self.read_external(&case.world.external)?,
             bypass: self.take_bypass(case)?,
+            policy,
             observed: case
                 .world
                 .watched

@@ -134,17 +134,3 @@ pub(super) fn run_tc(program: &SchedClassifier, case: &Case) -> Result<Run> {
     let decap_refused = after.control(4) & 4 != 0;
     Ok(Run { verdict, packet: output, tunnel, verified, decap_refused })
 }
-
-/// [`run_tc`] in a network namespace of its own, in which a server listens on a port.
-pub(super) fn run_beside_listener(
-    program: &SchedClassifier,
-    case: &Case,
-    port: u16,
-) -> Result<Run> {
-    let run = || {
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET)?;
-        let _listener = std::net::TcpListener::bind(("::", port))?;
-        run_tc(program, case)
-    };
-    std::thread::scope(|scope| scope.spawn(run).join().expect("it does not panic"))
-}

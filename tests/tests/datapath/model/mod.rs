@@ -12,22 +12,9 @@ mod traffic;
 use cluster::{Cluster, Event};
 use traffic::Traffic;
 
+use crate::dice::Dice;
+
 const EVENTS: usize = 12;
-
-/// Random numbers from a seed.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = shoal_routing::ring::mix(self.0);
-        usize::try_from(self.0 % bound as u64).expect("below the bound")
-    }
-
-    fn pick<T>(&mut self, all: impl IntoIterator<Item = T>) -> Option<T> {
-        let mut all: Vec<T> = all.into_iter().collect();
-        (!all.is_empty()).then(|| all.swap_remove(self.below(all.len())))
-    }
-}
 
 /// Returns the number of packets that were checked, or what went wrong.
 ///
@@ -56,7 +43,7 @@ fn run_events(
     Ok(checked)
 }
 
-fn number(variable: &str, default: u64) -> u64 {
+pub fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect(variable))
 }
 

@@ -4,6 +4,7 @@ use shoal_datapath::abi::{CLOSED, FINISHED, Published, SnatEntry, VNI_RETURN};
 use shoal_datapath::wire::protocol::{ACK, FIN, RST, SYN};
 
 use super::super::error_about;
+use super::super::policy::guarded;
 use super::*;
 
 pub(super) fn cases(tcp: Setup) -> Vec<Case> {
@@ -144,6 +145,7 @@ fn other_clients(tcp: Setup) -> Vec<Case> {
     vec![
         instead(remote, Verdict::redirect(VXLAN), Reason::TaskTunneled),
         ask("a task reaches the server by the virtual IP", vip).serves(LOCAL_RING),
+        guarded(ask("also if a policy allows it", vip), vip.1).gets_clearance().serves(LOCAL_RING),
         target.serves(LOCAL_RING),
         forbidden.serves(LOCAL_RING),
         ask("and by a forwarder's own address", (tcp.near(LOCAL_PEER), 90)),
