@@ -77,6 +77,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("monitoring", &["metrics", "dashboard", "examples/monitoring/"]),
     ("networks", DATA_PLANE),
     ("networks", &["resolver", "name_server", "routing/src/names", "control/src/writes/networks"]),
+    ("networks", &["/policy", "/policies", "/calls"]),
     ("on_call", MANAGERS),
     ("on_call", &["docs/troubleshooting.md"]),
     ("priority", &["priority", "cgroup"]),

@@ -4,6 +4,7 @@
 mod corners;
 pub mod name_server;
 mod names;
+mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read as _;
