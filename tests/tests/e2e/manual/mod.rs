@@ -231,6 +231,11 @@ fn clients_are_filtered_as_their_page_says() {
 }
 
 #[test]
+fn a_stack_is_closed_as_the_page_on_policies_says() {
+    follow_and_expect("mpo", &["shoal.allow: \"web:80\"", "exit code 7"], "policy.md");
+}
+
+#[test]
 fn traffic_is_encrypted_as_its_page_says() {
     follow_and_expect("men", &["n2: connected", "encrypts all traffic"], "encryption.md");
 }
