@@ -8,6 +8,7 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use shoal_api::policy::Callers;
+use shoal_api::time::Timestamp;
 use shoal_api::{NodeState, ServiceSpec, Task};
 
 use crate::id::Id;
@@ -29,7 +30,7 @@ impl Quarantine {
             Vec::from_iter(named.flatten().flatten().map(str::to_owned))
         };
         for node in store.nodes().filter(|node| node.state() == NodeState::Unknown) {
-            let left_at = node.silent_since().map_or(u64::MAX, |it| it.nanos());
+            let left_at = node.silent_since().map_or(u64::MAX, Timestamp::nanos);
             let mut seen = BTreeSet::new();
             let running = store.tasks_of_node(&node.id).filter(|it| !it.state().is_terminal());
             for task in running.filter(|it| seen.insert(Id::of(&it.service_id))) {

@@ -48,10 +48,11 @@ fn the_replicas_of_a_file_do_not_undo_the_autoscaler() {
 }
 
 #[test]
-fn a_load_balancing_policy_stays() {
+fn a_load_balancing_policy_and_a_network_policy_stay() {
     let file = "services:\n  web: {image: a}\n";
     let mut old = stack(file).services.remove(0).spec;
     old.edit_balancing(|policy| policy.canary = 500);
+    old.edit_policy(|policy| policy.allow = vec!["api:80".into()]);
     assert_eq!(deployed(file, &old), old);
 }
 

@@ -340,6 +340,7 @@ pub fn stored() -> ServiceSpec {
         // Docker's JSON has these only as labels; `carry_over_tests` has them.
         autoscale: None,
         balancing: None,
+        policy: None,
         update: Some(update),
         rollback: Some(update),
     }
@@ -375,6 +376,7 @@ fn every_field_is_set() {
         "endpoint.ports.count",
         "endpoint.ports.host_ip",
         "max_concurrent",
+        "policy",
         "schedule",
         "task.attached_container",
         "task.container.api_read_only",
