@@ -32,6 +32,8 @@ const SHOWN: [&str; 23] = [
     "task",
     "user",
 ];
+/// The labels whose values are shown, because they decide who may call whom.
+const POLICY_LABELS: [&str; 3] = ["shoal.allow", "shoal.egress", "shoal.policy-mode"];
 /// With these limits, a record fits the journal's longest line.
 const FIELDS_MAX: usize = 150;
 const FIELD_BYTES_MAX: usize = 200;
@@ -70,10 +72,14 @@ impl Fields {
                 }
                 (Value::Map(old), Value::Map(new)) => {
                     let [old, new] = [old, new].map(|map| map.iter().map(|(k, v)| (key(k), v)));
-                    self.compare_keys(&path, &old.collect(), &new.collect());
+                    let rules = |key: &str, value: &&Value| {
+                        let is_shown = POLICY_LABELS.contains(&key);
+                        value.as_str().filter(|_| is_shown).map(|it| it.replace(',', " "))
+                    };
+                    self.compare_keys(&path, &old.collect(), &new.collect(), rules);
                 }
                 (Value::List(old), Value::List(new)) if field.name() == "env" => {
-                    self.compare_keys(&path, &variables(old), &variables(new));
+                    self.compare_keys(&path, &variables(old), &variables(new), |_, _| None);
                 }
                 (Value::List(old), Value::List(new)) if field.kind().as_message().is_some() => {
                     self.compare_items(&path, old, new);
@@ -94,11 +100,15 @@ impl Fields {
         path: &str,
         old: &BTreeMap<String, V>,
         new: &BTreeMap<String, V>,
+        shown: impl Fn(&str, &V) -> Option<String>,
     ) {
         let mut keys = BTreeSet::from_iter(old.keys().chain(new.keys()));
         keys.retain(|key| old.get(*key) != new.get(*key));
         for key in keys.iter().take(KEYS_MAX) {
-            let value = if new.contains_key(*key) { "" } else { "=(removed)" };
+            let value = match new.get(*key) {
+                Some(value) => shown(key, value).map(|it| format!("={it}")).unwrap_or_default(),
+                None => "=(removed)".to_owned(),
+            };
             self.push(&format!("{path}.{key}{value}"));
         }
         if keys.len() > KEYS_MAX {

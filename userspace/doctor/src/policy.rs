@@ -74,7 +74,7 @@ pub(crate) fn outgoing(
             Some(rule) => format!("its egress rule \"{rule}\" refuses {wanted}"),
             None => format!("none of its egress rules allows {wanted}"),
         };
-        let fix = format!("To allow it, begin the list of {place} with {wanted}.");
+        let fix = format!("To allow it, put the rule {wanted} first in {place}.");
         Some(ruled(logs_only, whose, message, fix))
     });
     judged.collect()

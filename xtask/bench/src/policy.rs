@@ -191,7 +191,7 @@ fn set_policies(lab: &Lab, has_policy: bool) -> Result<[usize; 2]> {
     let mut counts = [0; 2];
     for ([service, host, peer], count) in GUARDED.into_iter().zip(&mut counts) {
         let list = if has_policy { rules(peer).join(",") } else { "all".to_owned() };
-        lab.shoal("n1", &["service", "update", "--allow-add", &list, service])?;
+        lab.shoal("n1", &["service", "update", "--allow", &list, service])?;
         let pin = lab.host_dir(host).join("bpf/maps").join(maps::RULES);
         let trie: LpmTrie<_, RuleBytes, u64> =
             Map::from_map_data(MapData::from_pin(pin)?)?.try_into()?;

@@ -57,7 +57,7 @@ impl Rules<'_> {
             PolicyEdit::Revoke => in_turn(["rm", "add"], Caller::Guest),
             PolicyEdit::Grant => in_turn(["add", "rm"], Caller::Stranger),
             PolicyEdit::LogOnly => ["log", "enforce"].map(|mode| format!("--policy-mode {mode}")),
-            PolicyEdit::Lift => ["all", &self.usual()].map(|it| format!("--allow-add {it}")),
+            PolicyEdit::Lift => ["all", &self.usual()].map(|it| format!("--allow {it}")),
         }
     }
 

@@ -100,6 +100,12 @@ impl Feature {
 }
 
 impl Node {
+    /// Whether its release knows network policies.
+    #[must_use]
+    pub fn applies_policies(&self) -> bool {
+        self.feature_level() >= Feature::CLUSTER_EGRESS.level
+    }
+
     /// The feature level that the node's daemon has reported last.
     #[must_use]
     pub fn feature_level(&self) -> u32 {

@@ -44,7 +44,8 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
     let mut push = |name: &str, logs_only, [allow, egress]: [&[String]; 2]| {
         let mode = if logs_only { "log" } else { "enforce" };
         let cells = vec![name.to_owned(), mode.to_owned(), shown(allow), shown(egress)];
-        listing.push(name, cells, vec![("Allow", json!(allow)), ("Egress", json!(egress))]);
+        let typed = |rules: &[String]| if rules.is_empty() { json!([ALL]) } else { json!(rules) };
+        listing.push(name, cells, vec![("Allow", typed(allow)), ("Egress", typed(egress))]);
     };
     if let Some(spec) = cluster.spec.as_ref().filter(|it| restricts(it.egress())) {
         push("(cluster)", false, [&[], spec.egress()]);

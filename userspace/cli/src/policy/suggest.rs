@@ -105,7 +105,7 @@ impl<'s> Suggestion<'s> {
                 notes.extend((record.logged != 0 && record.ports().is_none()).then_some(tried));
             } else if record.kind() == PeerKind::Service && callers.stack_of(&record.peer).is_none()
             {
-                notes.insert(format!("{caller} has called, and no longer exists"));
+                notes.insert(format!("{caller} made calls, but that service has been removed"));
             } else {
                 match rule_for(record, spec, callers) {
                     Ok(rule) => drop(rules.insert(rule)),
@@ -241,7 +241,7 @@ mod tests {
         ];
         let expected = "# These labels allow the calls that were seen from 1970-01-01T00:00:00Z to \
                         1970-01-01T02:00:00Z.\nservices:\n  \
-                        # Not allowed below: gone has called, and no longer exists.\n  \
+                        # Not allowed below: gone made calls, but that service has been removed.\n  \
                         db:  # observed for 2 hours\n    deploy:\n      labels:\n        \
                         shoal.allow: \"api:5432-5433, proxy:80\"\n";
         assert_eq!(

@@ -3,7 +3,7 @@
 use clap::{Arg, Command};
 
 /// Each with the beginnings of its flags. The first that fits counts.
-const HEADINGS: [(&str, &str); 10] = [
+const HEADINGS: [(&str, &str); 11] = [
     (
         "Container",
         "args cap- container-label device entrypoint env group hostname init \
@@ -12,7 +12,8 @@ const HEADINGS: [(&str, &str); 10] = [
     ("Files and volumes", "config mount secret"),
     ("Ports and networks", "dns endpoint- host network publish"),
     ("Load balancing", "access-log affinity backend balance outlier- prefer slow-"),
-    ("Filtering", "allow- deny- limit-client-rate limit-rate"),
+    ("Filtering", "allow-from deny- limit-client-rate limit-rate"),
+    ("Network policy", "allow egress policy-"),
     ("Health and readiness", "health- no-healthcheck ready on-unready restart-"),
     (
         "Resources and placement",

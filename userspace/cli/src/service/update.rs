@@ -139,6 +139,7 @@ pub async fn rollback(client: &Client, args: Rollback) -> anyhow::Result<()> {
     let changed = change::change(client, &service, rollback).await?;
     if let Some((before, now)) = before.as_ref().zip(changed.spec.as_ref()) {
         eprintln!("The rollback changes: {}", differences::summary(before, now));
+        warnings::of_lost_rules(before, now);
     }
     finish(client, before, changed, &service, Operation::Rollback, wait).await
 }
@@ -210,7 +211,14 @@ impl Edit {
         }
         self.flags.apply(spec)?;
         self.backends.apply(spec)?;
-        self.added.apply(&self.removed, spec, variable)
+        let was_closed = spec.policy().is_closed();
+        self.added.apply(&self.removed, spec, variable)?;
+        anyhow::ensure!(
+            was_closed || !spec.policy().is_closed(),
+            "the service is open to all callers, so --allow-add would refuse all others. If that \
+             is intended, use --allow"
+        );
+        Ok(())
     }
 }
 
@@ -251,6 +259,16 @@ mod tests {
     fn updated(mut spec: ServiceSpec, words: &[&str]) -> anyhow::Result<ServiceSpec> {
         edit(words).edit.apply(&mut spec, |_| None)?;
         Ok(spec)
+    }
+
+    #[test]
+    fn adding_a_rule_never_refuses_a_caller() {
+        let refusal = updated(spec(), &["--allow-add", "api:80"]).unwrap_err();
+        assert!(refusal.to_string().contains("use --allow"), "{refusal}");
+        let closed = updated(spec(), &["--allow", "api:80"]).unwrap();
+        let wider = updated(closed, &["--allow-add", "web:80"]).unwrap();
+        assert_eq!(wider.policy().allow, ["api:80", "web:80"]);
+        assert_eq!(updated(wider, &["--allow", "job"]).unwrap().policy().allow, ["job"]);
     }
 
     #[test]

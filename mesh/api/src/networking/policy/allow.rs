@@ -48,6 +48,12 @@ impl FromStr for AllowRule {
         };
         let caller = match name.strip_suffix("/*") {
             None if name == ALL => Caller::All,
+            // `deny api` would allow every port to `api`.
+            None if text.eq_ignore_ascii_case("deny") => {
+                return Err(invalid(
+                    "list only the allowed callers, because all others are refused",
+                ));
+            }
             None if name.parse::<u16>().is_ok() && ports.is_none() => {
                 return Err(invalid("name the caller before the port, as in api:5432 or all:80"));
             }

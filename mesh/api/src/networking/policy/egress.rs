@@ -73,6 +73,11 @@ impl FromStr for EgressRule {
                      [2001:db8::/32]:443. A rule cannot name a host",
                 ));
             }
+            Err(deny_list::InvalidDenied::HostBits { meant, .. }) => {
+                let why =
+                    format!("the network has host bits set: use {meant}, or the address alone");
+                return Err(InvalidPolicy::rule(text, &why));
+            }
             Err(why) => return Err(InvalidPolicy::rule(text, &why.to_string())),
         };
         let ports = Ports::after_colon(ports).map_err(|why| InvalidPolicy::rule(text, why))?;

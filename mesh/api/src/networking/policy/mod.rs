@@ -12,8 +12,7 @@ pub use self::calls::{RECORDS_MAX, RecordKey};
 pub use self::egress::{EGRESS_MAX, EgressRule, egress_list, egress_rules};
 pub use self::error::{ALL, InvalidPolicy, NONE};
 pub use self::ports::Ports;
-use crate::features::Feature;
-use crate::{ClusterSpec, NetworkPolicy, Node, Predefined, ServiceSpec};
+use crate::{ClusterSpec, NetworkPolicy, Predefined, ServiceSpec};
 
 /// [`RoutePolicy::number`](crate::RoutePolicy) of the cluster's egress rules.
 pub const CLUSTER_NUMBER: u32 = 1 << 16;
@@ -71,14 +70,6 @@ impl ServiceSpec {
     #[must_use]
     pub fn has_overlay(&self) -> bool {
         self.predefined_network().is_none() && self.networks().iter().any(|it| !it.is_bridge())
-    }
-}
-
-impl Node {
-    /// Whether its release knows network policies.
-    #[must_use]
-    pub fn applies_policies(&self) -> bool {
-        self.feature_level() >= Feature::CLUSTER_EGRESS.level
     }
 }
 

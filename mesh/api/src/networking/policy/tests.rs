@@ -31,6 +31,7 @@ fn a_list_that_would_not_do_what_it_seems_to_is_refused_with_its_cause() {
         (":80", "name the caller as"),
         ("5432", "name the caller before the port"),
         ("10.0.0.0/8:80", "use --allow-from"),
+        ("deny api", "list only the allowed callers"),
         ("api:0", "from 1 to 65535"),
         ("api:9-8", "from 1 to 65535"),
         ("api:80/sctp", "tcp or udp"),

@@ -50,10 +50,10 @@ pub enum IneffectiveRestriction {
     LastNetwork,
     /// An empty list of rules allows everything.
     #[error(
-        "without its rules, {harm}. If that is intended, use {flag} all, or the label \
-         shoal.{name}=all. To allow nothing, use none"
+        "without its rules, {harm}. If that is intended, set the label shoal.{name}=all, or use \
+         --{name} all if the service has no such label. To allow nothing, use none"
     )]
-    LastRule { name: &'static str, flag: &'static str, harm: &'static str },
+    LastRule { name: &'static str, harm: &'static str },
     /// The task would reach a socket that the label does not restrict.
     #[error(
         "shoal.api=read-only can have no effect: the mount of {} exposes a socket with full \
@@ -170,14 +170,14 @@ fn filters(old: &Access, new: &Access) -> Result<(), IneffectiveRestriction> {
 }
 
 fn rules(old: &NetworkPolicy, new: &NetworkPolicy) -> Result<(), IneffectiveRestriction> {
-    let (name, flag, harm) = if old.is_closed() && new.allow.is_empty() {
-        ("allow", "--allow-add", "the service is open to every task on its networks")
+    let (name, harm) = if old.is_closed() && new.allow.is_empty() {
+        ("allow", "the service is open to every task on its networks")
     } else if policy::restricts(&old.egress) && new.egress.is_empty() {
-        ("egress", "--egress", "the service's tasks may call every address")
+        ("egress", "the service's tasks may call every address")
     } else {
         return Ok(());
     };
-    Err(IneffectiveRestriction::LastRule { name, flag, harm })
+    Err(IneffectiveRestriction::LastRule { name, harm })
 }
 
 /// The sources of the mounts through which a task that is meant to read has full access.
