@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use aya::Ebpf;
-use aya::maps::{Array, HashMap};
+use aya::maps::{Array, HashMap, Map};
 use shoal_datapath::abi::{Client, Limit, maps};
 use shoal_datapath::lb::rate_limit::{RateTables, cells};
 use shoal_datapath::wire::protocol::Protocol;
@@ -91,9 +91,9 @@ pub(super) fn fill_cells(ebpf: &mut Ebpf, world: &World) -> Result<()> {
 }
 
 /// What the kernel's maps say.
-pub(super) fn read(ebpf: &Ebpf, world: &World) -> Result<Charged> {
+pub(super) fn read(ebpf: &Ebpf, limits: &Map, world: &World) -> Result<Charged> {
     let cells = Array::<_, u64>::try_from(ebpf.map(maps::RATE_CELLS).context("no cells")?)?;
-    let limits = HashMap::<_, u32, Limit>::try_from(ebpf.map(maps::LIMITS).context("no limits")?)?;
+    let limits = HashMap::<_, u32, Limit>::try_from(limits)?;
     let paid = |service: u16| limits.get(&service.into(), 0).unwrap_or_default().paid_until;
     Ok(charged(world, paid, |index| cells.get(&index, 0).unwrap_or(0)))
 }

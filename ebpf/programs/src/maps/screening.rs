@@ -12,7 +12,7 @@ use aya_ebpf::{
 use shoal_datapath::{
     abi::{
         ALLOWED_MAX, Address, BACKEND_BITS, BOUND_MAX, BoundKey, Client, DENIED_MAX, Frontend,
-        Limit, RATE_SEED, SERVICES_MAX,
+        Limit, RATE_SEED,
     },
     lb::LbTables as _,
     lb::deny_bitmap::{DENY_ROWS, DenyRow},
@@ -22,7 +22,10 @@ use shoal_datapath::{
     word::Word as _,
 };
 
-use super::{Maps, inner::InnerArray};
+use super::{
+    Maps,
+    inner::{InnerArray, InnerHash},
+};
 use crate::{atomic::word_at, clock, opaque::opaque, routes::words};
 
 const LAZY: usize = BPF_F_NO_PREALLOC as usize;
@@ -37,7 +40,8 @@ static DENY_BITMAP: ArrayOfMaps<InnerArray<{ size_of::<DenyRow>() }, { DENY_ROWS
 #[btf_map]
 static BOUND: HashMap<BoundKey, Frontend, { BOUND_MAX as usize }, LAZY> = HashMap::new();
 #[btf_map]
-static LIMITS: HashMap<u32, Limit, { SERVICES_MAX as usize }, LAZY> = HashMap::new();
+static LIMITS: ArrayOfMaps<InnerHash<{ size_of::<u32>() }, { size_of::<Limit>() }>, 1> =
+    ArrayOfMaps::new();
 #[btf_map]
 static RATE_CELLS: Array<u64, { RATE_SEED as usize + 1 }> = Array::new();
 /// It would take too much of the hooks' stack.
@@ -164,14 +168,14 @@ impl RateTables for Maps {
     #[inline(always)]
     fn limit(&self, service: u16) -> Option<Limit> {
         // SAFETY: copied out before anything else runs.
-        unsafe { LIMITS.get(&u32::from(service)) }.copied()
+        unsafe { LIMITS.get(0)?.get(&u32::from(service)) }.copied()
     }
 
     #[inline(always)]
     fn charge_service(&self, service: u16, protocol: Protocol, until: u64) {
-        if let Some(limit) = LIMITS.get_ptr_mut(&u32::from(service)) {
+        if let Some(limit) = LIMITS.get(0).and_then(|it| it.find::<_, Limit>(&u32::from(service))) {
             // SAFETY: the memory stays while the program runs, and a word is written whole.
-            unsafe { (*limit).paid_until[protocol.index() as usize] = until };
+            unsafe { (*limit.as_ptr()).paid_until[protocol.index() as usize] = until };
         }
     }
 

@@ -80,7 +80,7 @@ impl Loaded {
         self.fill_trie(maps::DENIED, &old.denied, &world.denied)?;
         let key = |(index, ip)| BoundKey { index, pad: 0, address: bytes(ip) };
         self.fill_hash(maps::BOUND, world.bound.iter().map(|(at, it)| (key(*at), *it)))?;
-        self.fill_hash(maps::LIMITS, wide(&world.limits).into_iter())?;
+        self.fill_inner_hash(maps::LIMITS, wide(&world.limits).into_iter())?;
         rates::fill_cells(&mut self.ebpf, world)?;
         clients::fill(&mut self.ebpf, world)?;
         self.fill_array(maps::SEARCH_BUDGETS, &old.searches.budgets, &world.searches.budgets)?;

@@ -73,7 +73,7 @@ impl Loaded {
             other_macs: self.take_entries(maps::OTHER_MACS, OTHER_MACS)?,
             ceded: self.ceded(case)?,
             probes: self.take_probes(case)?,
-            charged: rates::read(&self.ebpf, &case.world)?,
+            charged: rates::read(&self.ebpf, &self.inner[&(maps::LIMITS, 0)], &case.world)?,
             kept: clients::read(&self.ebpf, &case.world)?,
             searches: self.take_searches(case)?,
             external: self.read_external(&case.world.external)?,

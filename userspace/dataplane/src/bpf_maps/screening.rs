@@ -13,6 +13,7 @@ use shoal_routing::plan::Prefix;
 use tracing::warn;
 
 use crate::bpf::sys;
+use crate::bpf_maps::inner_maps::GrowingHash;
 use crate::bpf_maps::maps::{failed, fd, gone, io_failed, open_in, remove};
 use crate::error::Error;
 
@@ -52,7 +53,7 @@ pub(crate) struct Screening {
     pub(crate) allowed: Trie,
     pub(crate) denied: Trie,
     deny_bitmap: MapData,
-    limits: HashMap<MapData, u32, Limit>,
+    limits: GrowingHash<u32, Limit>,
     bound: HashMap<MapData, BoundKey, Frontend>,
 }
 
@@ -69,7 +70,7 @@ impl Screening {
             denied: Trie::open(pins, maps::DENIED)?,
             deny_bitmap: MapData::from_pin(pins.join(maps::DENY_BITMAP))
                 .map_err(failed(maps::DENY_BITMAP))?,
-            limits: open_in(pins, maps::LIMITS)?,
+            limits: GrowingHash::take_over(pins, maps::LIMITS)?,
             bound: open_in(pins, maps::BOUND)?,
         };
         screening.put_limit(ICMP_ERRORS, Some(Limit::per_second(ICMP_RATE, 0)))?;
@@ -90,8 +91,7 @@ impl Screening {
             }
         }
         plan.bound = self.bound.iter().collect::<Result<_, _>>().map_err(failed(maps::BOUND))?;
-        for entry in &self.limits {
-            let (service, limit) = entry.map_err(failed(maps::LIMITS))?;
+        for (service, limit) in self.limits.entries()? {
             let service = u16::try_from(service).ok().filter(|it| *it != ICMP_ERRORS);
             plan.limits
                 .extend(service.map(|service| (service, Limit { paid_until: [0; 2], ..limit })));
@@ -130,10 +130,8 @@ impl Screening {
     /// * `limit` - `None` removes it.
     pub(crate) fn put_limit(&mut self, service: u16, limit: Option<Limit>) -> Result<(), Error> {
         match limit {
-            Some(limit) => {
-                self.limits.insert(&u32::from(service), &limit, 0).map_err(failed(maps::LIMITS))
-            }
-            None => remove(&mut self.limits, &service.into(), maps::LIMITS),
+            Some(limit) => self.limits.insert(service.into(), limit),
+            None => self.limits.remove(&service.into()),
         }
     }
 
