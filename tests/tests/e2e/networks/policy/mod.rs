@@ -20,11 +20,11 @@ use super::{FAMILIES, PORT, addresses, at, shells, tasks};
 
 /// A port that no responder listens on.
 const OTHER_PORT: u16 = 7000;
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether this thread's network namespace can connect. Anything but a refusal is an error.
 fn connects(to: SocketAddr) -> Result<bool> {
-    match TcpStream::connect_timeout(&to, PATIENCE) {
+    match TcpStream::connect_timeout(&to, IO_TIMEOUT) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => Ok(false),
         Err(error) => Err(error).with_context(|| to.to_string()),
@@ -83,9 +83,9 @@ struct Connection([TcpStream; 2]);
 
 impl Connection {
     fn open(caller: &Task, to: SocketAddr, listener: &TcpListener) -> Result<Self> {
-        let client = caller.inside(|| Ok(TcpStream::connect_timeout(&to, PATIENCE)?))?;
+        let client = caller.inside(|| Ok(TcpStream::connect_timeout(&to, IO_TIMEOUT)?))?;
         let ends = [client, listener.accept()?.0];
-        ends.iter().try_for_each(|end| end.set_read_timeout(Some(PATIENCE)))?;
+        ends.iter().try_for_each(|end| end.set_read_timeout(Some(IO_TIMEOUT)))?;
         Ok(Self(ends))
     }
 

@@ -12,7 +12,7 @@ use shoal_tests::lab::tasks::Task;
 use shoal_tests::lab::{CLIENT, http};
 use shoal_tests::needs_root;
 
-use super::{PATIENCE, addresses, connects, tasks};
+use super::{IO_TIMEOUT, addresses, connects, tasks};
 use crate::programs::postgres;
 
 /// Each program runs below a shell, because it overwrites the environment by which the lab finds
@@ -111,7 +111,7 @@ fn write_stack(cluster: &Cluster) -> Result<String> {
 fn use_paths(cluster: &Cluster, worker: &Task, psql: &str) -> Result<()> {
     let lab = &cluster.lab;
     let front = SocketAddr::from((lab.addr("n2"), 8080));
-    let page = lab.inside(CLIENT, || http::get(front, "/", PATIENCE))??;
+    let page = lab.inside(CLIENT, || http::get(front, "/", IO_TIMEOUT))??;
     let pong = lab.run_in(worker, &["redis-cli", "-h", "cache", "ping"])?;
     let sum =
         lab.run_in(worker, &[psql, "postgres://postgres@pool:6432", "-Atc", "select 1 + 1"])?;
